@@ -54,7 +54,7 @@ from chaos.history.reader import Type
 from chaos.history.writer import HistoryWriter
 from ddq import client as ddq
 from ddq.client import Client
-from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
+from ddq.client.rpc.call import DEFAULT_TIMEOUT_S
 from ddq.config import LIMITS
 from ddq.errors import DdqError
 

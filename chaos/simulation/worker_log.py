@@ -163,13 +163,13 @@ class WatchedClient(Client):
             elif isinstance(failure_of_status(result.status).error, LeaseLost):
                 delivery.refused_s = min(delivery.refused_s, now_s)
 
-    async def _attempt(self, method: Any, request: Any, timeout_s: float, on_overdue: Any) -> Any:
+    async def _send(self, rpc: Any, request: Any, timeout_s: float, on_overdue: Any) -> Any:
         life, is_poll, is_fine = self.life, isinstance(request, pb.RetrieveRequest), False
         sent_s = life.process.loop.now_s
         due_s = sent_s + (request.wait.ToTimedelta().total_seconds() if is_poll else 0.0)
         life.open_calls.append(due_s)
         try:
-            reply = await super()._attempt(method, request, timeout_s, on_overdue)
+            reply = await super()._send(rpc, request, timeout_s, on_overdue)
         except AttemptFailedError as failed:
             is_fine = isinstance(failed.failure.error, LeaseLost)
             raise

@@ -2,8 +2,6 @@
 
 import functools
 import inspect
-import os
-import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, timedelta, tzinfo
 from typing import Any, ParamSpec, TypeVar, Unpack, overload
@@ -14,7 +12,7 @@ from ddq.app.arguments.payload import ArgumentError, call_prefix, read_envelope
 from ddq.app.arguments.signature import name_of
 from ddq.app.bulk import PreparedCall, enqueue_all, requests_of
 from ddq.app.changes import cancel_key, cancel_now, cancel_now_async
-from ddq.app.connection import Connection
+from ddq.app.connection import ConnectionOwner
 from ddq.app.dispatch import dispatch, name_in
 from ddq.app.function import TaskFunction
 from ddq.app.hooks import LifeHook, LifeHooks, check_hook
@@ -59,7 +57,7 @@ def current_job() -> Job:
     return job
 
 
-class App:
+class App(ConnectionOwner):
     """A set of functions whose calls run as the tasks of one topic.
 
     The app connects at its first enqueue or cancel. It can be used from any thread or event loop.
@@ -81,17 +79,14 @@ class App:
     ) -> None:
         if not isinstance(outbox, Outbox | None):
             raise wrong_type("outbox", outbox, "DjangoOutbox() or SQLAlchemyOutbox(engine)")
+        super().__init__(address, access)
         self.topic = topic
-        self.address = address
-        self.access = access
         self.error_hook: Hook | None = None
         self.life_hooks = LifeHooks()
         self._middleware: list[Middleware] = []
         self._functions: dict[str, TaskFunction[..., Any]] = {}
         self._series: dict[str, Series] = {}
         self._has_time_limits = False
-        self._connection: Connection | None = None
-        self._lock = threading.Lock()
         self._transactions = Transactions(self._connect, outbox)
 
     @overload
@@ -476,21 +471,6 @@ class App:
             lambda job: job.payload.startswith(prefixes),
             self._max_run_of,
         )
-
-    def close(self) -> None:
-        """Close the app's connection. The next enqueue or cancel opens a new one."""
-        with self._lock:
-            connection, self._connection = self._connection, None
-        if connection is not None:
-            connection.client.close()
-
-    def _connect(self) -> Connection:
-        if Connection.override is not None:
-            return Connection.override
-        with self._lock:
-            if self._connection is None or self._connection.pid != os.getpid():
-                self._connection = Connection(self.address, self.access)
-            return self._connection
 
     def _with_relay(self, lifespan: Callable[[], Any], client: Client) -> Callable[[], Any]:
         """Return a worker's lifespan that also sends the rows of the outbox, if there is one."""

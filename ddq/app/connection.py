@@ -8,12 +8,13 @@ import threading
 import time
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, ClassVar, TypeVar
 
 from ddq.client import Access, Client, SyncClient
-from ddq.client.rpc.coalesce import note_call
+from ddq.client.rpc.batch import note_call
+from ddq.client.sync import Finished, reported
 from ddq.config import DEFAULT_ADDRESS
-from ddq.spawning import start_soon
 from ddq.worker.bridge import call_in
 
 R = TypeVar("R")
@@ -53,14 +54,16 @@ class Connection:
         self.address = address
         self.pid = os.getpid()
         self.client = SyncClient(address, access=access)
+        self._async_client = self.client.client
         self._thread = threading.local()
 
     def call(self, request: Callable[[Client], Coroutine[Any, Any, R]]) -> R:
         """Run a request and block until it returns."""
-        unsent.send()
+        if unsent.flush is not None:
+            unsent.send()
         if (bridge := getattr(self._thread, "bridge", None)) is not None:
             bridge.hand_over()
-        return self.client.run(request(self.client.client))
+        return self.client.run(request(self._async_client))
 
     async def call_async(self, request: Callable[[Client], Coroutine[Any, Any, R]]) -> R:
         """Run a request without blocking the caller's event loop."""
@@ -78,6 +81,31 @@ class Connection:
         except asyncio.CancelledError:
             bridge.cancel(call)
             raise
+
+
+class ConnectionOwner:
+    """The base class of App, which opens a Connection at its first use in each process."""
+
+    def __init__(self, address: str | None, access: Access | None) -> None:
+        self.address = address
+        self.access = access
+        self._connection: Connection | None = None
+        self._lock = threading.Lock()
+
+    def close(self) -> None:
+        """Close the app's connection. The next enqueue or cancel opens a new one."""
+        with self._lock:
+            connection, self._connection = self._connection, None
+        if connection is not None:
+            connection.client.close()
+
+    def _connect(self) -> Connection:
+        if Connection.override is not None:
+            return Connection.override
+        with self._lock:
+            if self._connection is None or self._connection.pid != os.getpid():
+                self._connection = Connection(self.address, self.access)
+            return self._connection
 
 
 @dataclass(slots=True)
@@ -100,8 +128,7 @@ class _Bridge:
         self._client = client
         self._submit = client._submit  # noqa: SLF001 - fails instead of hanging after a close
         self._new: list[_Call] = []
-        self._running: dict[asyncio.Task[Any], _Call] = {}
-        self._finished: list[_Call] = []
+        self._finished: list[tuple[_Call, Finished]] = []
 
     # In the caller's loop
 
@@ -126,33 +153,28 @@ class _Bridge:
         with contextlib.suppress(RuntimeError):
             self._submit(lambda: call.task and call.task.cancel())
 
-    def _deliver(self, calls: list[_Call]) -> None:
-        for call in calls:
-            assert call.task is not None
-            # Read even if the caller has left, or asyncio would log the exception as lost.
-            is_cancelled = call.task.cancelled()
-            error = None if is_cancelled else call.task.exception()
-            if is_cancelled or call.result.done():
+    def _deliver(self, finished: list[tuple[_Call, Finished]]) -> None:
+        for call, (value, error) in finished:
+            if call.result.done() or isinstance(error, asyncio.CancelledError):
                 call.result.cancel()
             elif error is not None:
                 call.result.set_exception(error)
             else:
-                call.result.set_result(call.task.result())
+                call.result.set_result(value)
 
     # In the client's loop
 
     def _start(self, calls: list[_Call]) -> None:
-        loop, client, finish = asyncio.get_running_loop(), self._client.client, self._finish
+        loop, client = asyncio.get_running_loop(), self._client.client
         for call in calls:
-            task = call.task = start_soon(call.request(client), loop, context=call.context)
-            self._running[task] = call
-            task.add_done_callback(finish, context=call.context)
+            work = reported(call.request(client), partial(self._finish, call))
+            call.task = asyncio.Task(work, loop=loop, context=call.context, eager_start=True)
 
-    def _finish(self, task: asyncio.Task[Any]) -> None:
-        self._finished.append(self._running.pop(task))
+    def _finish(self, call: _Call, finished: Finished) -> None:
+        self._finished.append((call, finished))
         if len(self._finished) == 1:
-            task.get_loop().call_soon(self._hand_back)
+            asyncio.get_running_loop().call_soon(self._hand_back)
 
     def _hand_back(self) -> None:
-        calls, self._finished = self._finished, []
-        call_in(self.loop, self._deliver, calls)
+        finished, self._finished = self._finished, []
+        call_in(self.loop, self._deliver, finished)

@@ -17,7 +17,7 @@ from ddq.cli.listing import MORE, View, first_by_time, first_of_key
 from ddq.cli.tasks import KeyFilter, Limit, Payloads, Topic, page_size
 from ddq.cli.triage import Errors, Functions, ScanLimit
 from ddq.client import DeadTasksDeleted, Redriven, TaskState
-from ddq.client.rpc.steps import after_steps
+from ddq.client.rpc.outcome import after_steps
 from ddq.config import LIMITS
 from ddq.diagnosis.causes import Selection
 

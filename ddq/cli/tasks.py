@@ -32,7 +32,7 @@ from ddq.cli.listing import MORE, View, first_of_key
 from ddq.client import Client, ResultStatus, Task, TaskState
 from ddq.client.api.results import ONLY_READ_S
 from ddq.client.results import Polling, drop_text, result_of
-from ddq.client.rpc.steps import after_steps
+from ddq.client.rpc.outcome import after_steps
 from ddq.diagnosis.cancels import cancel_ids, cancel_key
 from ddq.diagnosis.summaries import summarize
 from ddq.errors import NoResult

@@ -11,7 +11,7 @@ from ddq.client.access import Access, AccessError
 from ddq.client.aio import Client
 from ddq.client.fork_guard import WrongProcessError
 from ddq.client.rpc.clock import SystemTiming, Timing
-from ddq.client.rpc.retry import Backoff
+from ddq.client.rpc.outcome import Backoff
 from ddq.client.stream.lease_stream import LeaseStream, StreamSource
 from ddq.client.stream.subscription import StreamCall
 from ddq.client.sync import SyncClient

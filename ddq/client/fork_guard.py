@@ -1,8 +1,7 @@
-"""A client works in the process that made it, and in no copy of that process.
+"""Rejects clients in a fork of a process that already had one.
 
-gRPC has threads, and a fork copies none of them: in a child of a process that had a client, calls
-hang or crash, whichever client makes them (measured with grpcio 1.85: a new client of the child
-gets no connection, and after the parent's client was closed the child ends by SIGSEGV).
+A fork does not copy gRPC's threads. With grpcio 1.85, even a new client in the child gets no
+connection, and the child crashes if the parent's client was closed before the fork.
 """
 
 from __future__ import annotations
@@ -62,16 +61,12 @@ def _check_threads() -> None:
             )
 
 
-def check_process(maker: int) -> None:
-    """Check that this is the process that created the client.
+def wrong_process(maker: int) -> WrongProcessError:
+    """Build the error for a client that is used in a fork of the process ``maker``.
 
-    Raises:
-        WrongProcessError: this is another process.
+    Callers compare os.getpid() each time: Windows has no fork hooks, and C servers skip them.
     """
-    # Not cached by a fork hook: Windows has none, and servers that fork in C skip them.
-    here = os.getpid()
-    if here != maker:
-        raise WrongProcessError(
-            f"this client was created in process {maker} and does not work in process {here}, "
-            f"which is a fork of it: {REMEDY}"
-        )
+    return WrongProcessError(
+        f"this client was created in process {maker} and does not work in process {os.getpid()}, "
+        f"which is a fork of it: {REMEDY}"
+    )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
 import concurrent.futures
 import contextlib
 import functools
@@ -12,25 +13,33 @@ import queue
 import sys
 import threading
 import weakref
+from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from types import TracebackType
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 import grpc
 
 from ddq.client.access import Access
 from ddq.client.aio import Client
-from ddq.client.fork_guard import check_process, claim_process
-from ddq.client.loop_pool import return_loop, take_loop
-from ddq.client.rpc.coalesce import urgent_until_s
-from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
-from ddq.spawning import start_soon
+from ddq.client.fork_guard import claim_process, wrong_process
+from ddq.client.rpc.batch import urgent_until_s
+from ddq.client.rpc.call import DEFAULT_TIMEOUT_S
 
 END_S = 1.0
-"""Work in the client's event loop may end by itself for so long when the client is closed."""
+"""When a client closes, the tasks of its event loop get this long before they are cancelled."""
+IDLE_LOOPS_MAX_COUNT = 32
+"""Each idle loop keeps three file descriptors."""
+
+_idle_loops: deque[asyncio.AbstractEventLoop] = deque()
+"""The loops of closed clients. While any asyncio channel is open, gRPC keeps every loop that has
+ever had one, so a new loop for each short-lived client would never be freed."""
 
 P = ParamSpec("P")
 R = TypeVar("R")
+
+type Finished = tuple[Any, BaseException | None]
+"""The result of a coroutine, or its exception."""
 
 
 def _blocking(
@@ -55,9 +64,8 @@ def _iterating(
                 return (value,)
             return ()
 
-        # Nothing waits for the end of the pages when this ends early: the garbage collector may do
-        # that in the client's own thread, which would wait for itself. The event loop ends them,
-        # also one that serves another client by then.
+        # If the caller stops early, the event loop finalizes the pages. A `finally` here could run
+        # in the client's own thread, by garbage collection, and would wait for itself.
         while value := self.run(following()):
             yield value[0]
 
@@ -66,11 +74,32 @@ def _iterating(
 
 def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
     loop.run_forever()
-    return_loop(loop)
+    if len(_idle_loops) < IDLE_LOOPS_MAX_COUNT:
+        _idle_loops.append(loop)
+    else:
+        loop.close()
+
+
+@atexit.register
+def _close_idle_loops(process: int = os.getpid()) -> None:
+    # A fork shares the selectors with its parent, which still needs them.
+    while _idle_loops and process == os.getpid():
+        _idle_loops.pop().close()
+
+
+async def reported(work: Coroutine[Any, Any, R], report: Callable[[Finished], object]) -> None:
+    """Pass the outcome of some work to ``report``. Start this eagerly, so that it always reports.
+
+    An ordinary task with a done callback would take two more turns of the event loop.
+    """
+    try:
+        report((await work, None))
+    except BaseException as error:  # noqa: BLE001 - the caller raises it
+        report((None, error))
 
 
 async def _end(client: Client, loop: asyncio.AbstractEventLoop) -> None:
-    """Ends all calls, for each of which a thread waits, and then the loop."""
+    """Finish all calls, because threads wait for them, and then stop the loop."""
     try:
         await client.close()
         calls = asyncio.all_tasks() - {asyncio.current_task()}
@@ -120,14 +149,17 @@ class SyncClient:
         access: Access | None = None,
         credentials: grpc.ChannelCredentials | None = None,
     ) -> None:
-        # Before the thread is started: in a fork of a process that used gRPC nothing would work.
+        # Checked before the thread starts: in a fork of a process that used gRPC, nothing works.
         self._process = claim_process()
-        # Work for a loop that has stopped would never end, so close() and new work take turns.
-        # Reentrant: a signal's handler may use the client while the thread it interrupts does.
+        # Work for a stopped loop would never finish, so this lock orders new work and close(). It
+        # is reentrant, because a signal handler may use the client in the middle of a call.
         self._lock = threading.RLock()
         self._is_closed = False
-        self._loop = take_loop()
-        # A daemon, so that a program which forgets to close still ends.
+        try:
+            self._loop = _idle_loops.pop()
+        except IndexError:
+            self._loop = asyncio.new_event_loop()
+        # A daemon, so that a program which forgets to close still exits.
         self._thread = threading.Thread(
             target=_run_loop, args=(self._loop,), name="ddq client", daemon=True
         )
@@ -170,14 +202,13 @@ class SyncClient:
                 client's own thread, for example by a callback.
         """
         # run_coroutine_threadsafe does the same with two chained futures, which cost more.
-        finished: queue.SimpleQueue[asyncio.Task[R]] = queue.SimpleQueue()
-        task: asyncio.Task[R] | None = None
+        finished: queue.SimpleQueue[Finished] = queue.SimpleQueue()
+        task: asyncio.Task[None] | None = None
 
         def start() -> None:
             nonlocal task
             urgent_until_s.set(math.inf)
-            task = start_soon(work, self._loop)
-            task.add_done_callback(finished.put)
+            task = asyncio.Task(reported(work, finished.put), loop=self._loop, eager_start=True)
 
         try:
             self._submit(start)
@@ -185,22 +216,25 @@ class SyncClient:
             work.close()
             raise
         try:
-            done = finished.get()
+            result, error = finished.get()
         except BaseException:
             # Ctrl-C in the caller's thread: the request must not continue in the background.
             with contextlib.suppress(RuntimeError):
                 self._submit(lambda: task and task.cancel())
             raise
-        if done.cancelled():
+        if isinstance(error, asyncio.CancelledError):
             raise concurrent.futures.CancelledError
-        return done.result()
+        if error is not None:
+            raise error
+        return cast("R", result)
 
     def close(self) -> None:
         """Close the connection and stop the background thread. Do nothing in a forked process.
 
         Calls in flight in other threads fail; see Client.close.
         """
-        if self._process != os.getpid() or self._would_wait_for_ever():
+        would_hang = threading.current_thread() is self._thread or sys.is_finalizing()
+        if would_hang or self._process != os.getpid():
             return
         with self._lock:
             if not self._is_closed:
@@ -211,9 +245,9 @@ class SyncClient:
         self._thread.join()
 
     def _submit(self, callback: Callable[[], object]) -> None:
-        # In a fork the thread that runs the loop is not there.
-        check_process(self._process)
-        if self._would_wait_for_ever():
+        if self._process != os.getpid():
+            raise wrong_process(self._process)
+        if threading.current_thread() is self._thread or sys.is_finalizing():
             raise RuntimeError(
                 "a SyncClient cannot be called from its own thread, such as in a callback, or "
                 "while the interpreter is exiting"
@@ -222,10 +256,6 @@ class SyncClient:
             if self._is_closed:
                 raise RuntimeError("the client is closed")
             self._loop.call_soon_threadsafe(callback)
-
-    def _would_wait_for_ever(self) -> bool:
-        """Return whether this is the client's thread, or the interpreter is exiting."""
-        return threading.current_thread() is self._thread or sys.is_finalizing()
 
     def __enter__(self) -> SyncClient:
         return self

@@ -4,7 +4,7 @@ import enum
 
 from ddq import errors
 from ddq.client import OnConflict
-from ddq.client.rpc.route import is_route_lost
+from ddq.client.rpc.status import is_route_lost
 from ddq.deferred.requests import Request
 from ddq.deferred.series import has_timed_out
 

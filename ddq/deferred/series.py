@@ -4,7 +4,7 @@ import time
 from collections.abc import Sequence
 
 from ddq.client import Client
-from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
+from ddq.client.rpc.call import DEFAULT_TIMEOUT_S
 from ddq.deferred.order import steps
 from ddq.deferred.outcomes import Outcome
 from ddq.deferred.requests import Request

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from ddq.client import Cancelled, Client, ItemResult, KeyCancelled
-from ddq.client.rpc.steps import after_steps
+from ddq.client.rpc.outcome import after_steps
 from ddq.errors import TaskLeased
 
 

@@ -16,7 +16,7 @@ from ddq.app.limits import check_name
 from ddq.app.waiting import late_lookup, rejection
 from ddq.client import Task, TaskState
 from ddq.client.results import Polling, result_of
-from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
+from ddq.client.rpc.call import DEFAULT_TIMEOUT_S
 from ddq.django_tasks import declared, ids, transactions
 from ddq.django_tasks.queues import Queues
 from ddq.django_tasks.results import TIMES, KeptResult, class_path, django_time, task_error

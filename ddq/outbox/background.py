@@ -10,7 +10,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 
 from ddq.client import Client
-from ddq.client.rpc.invoker import latest_deadline_s
+from ddq.client.rpc.call import latest_deadline_s
 from ddq.deferred.guard import IsForeign
 from ddq.deferred.outcomes import Outcome
 from ddq.deferred.requests import Request

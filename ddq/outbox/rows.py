@@ -9,8 +9,7 @@ from typing import Any, NamedTuple
 
 from ddq import tracing
 from ddq.client import NewTask, OnConflict
-from ddq.client.codec.batch import full_item
-from ddq.client.codec.tasks import retry_policy, span
+from ddq.client.codec.tasks import put_task, retry_policy, span
 from ddq.deferred.requests import KEY_CANCELS, Kind, Request
 from ddq.task_options import OPTIONS
 from ddq.task_options import Kind as OptionKind
@@ -132,9 +131,11 @@ def new_request_id() -> str:
 
 def columns_of(request: Request) -> dict[str, object]:
     """Return the values of a new row, except ``created_ms``, which the database sets."""
-    item = pb.BatchEnqueueItem(expected_revision=request.expected_revision)
-    if request.task is not None:
-        item = full_item(request.task, request.task_id or "")
+    if request.task is None:
+        item = pb.BatchEnqueueItem(expected_revision=request.expected_revision)
+    else:
+        item = pb.BatchEnqueueItem()
+        put_task(item, request.task, request.task_id or "")
         if tracing.current is not None:
             # The task belongs to the caller's trace, and not to the relay's.
             tracing.current.create(request.topic, item.task.id, item.task.headers)

@@ -13,7 +13,7 @@ from typing import Any, TypeAlias, TypeVar
 import sqlalchemy as sa
 from sqlalchemy.orm import Session, scoped_session
 
-from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
+from ddq.client.rpc.call import DEFAULT_TIMEOUT_S
 from ddq.deferred.requests import Kind, Request
 from ddq.outbox.base import Outbox
 from ddq.outbox.bounded import in_thread, in_thread_async, within

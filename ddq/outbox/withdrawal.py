@@ -21,7 +21,7 @@ from ddq import errors
 from ddq.client import Client, OnConflict
 from ddq.client.api.results import LAST_READ_S
 from ddq.client.results import Polling
-from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
+from ddq.client.rpc.call import DEFAULT_TIMEOUT_S
 from ddq.deferred.guard import wrong_function
 from ddq.deferred.order import STEP_MAX_COUNT
 from ddq.deferred.outcomes import Outcome, failure

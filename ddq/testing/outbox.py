@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NamedTuple
 
 from ddq.client import Client, SyncClient
-from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
+from ddq.client.rpc.call import DEFAULT_TIMEOUT_S
 from ddq.deferred.outcomes import Outcome
 from ddq.deferred.requests import KEY_CANCELS, Kind, Request
 from ddq.deferred.step import send_step

@@ -9,9 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from ddq.client import Client
-from ddq.client.codec.batch import Item
 from ddq.client.rpc import methods
-from ddq.client.rpc.items import EnqueueRpc
+from ddq.client.rpc.batch import Item, ItemRpc
 from ddq.errors import DdqError, TaskIdConflict
 from ddq.testing.patches import Patcher
 
@@ -55,7 +54,7 @@ class Ownership:
     def watch_clients(self, patches: Patcher) -> None:
         """Count the calls of every Client until the patches are undone."""
 
-        async def call(client: Client, rpc: methods.Rpc, what: str, *rest: Any, **more: Any) -> Any:
+        async def call(client: Client, rpc: Any, what: str, *rest: Any, **more: Any) -> Any:
             with self._claiming([(what, None)] if rpc is methods.CREATE_TOPIC else []):
                 return await send(client, rpc, what, *rest, **more)
 
@@ -114,8 +113,8 @@ class Ownership:
             return pool.submit(asyncio.run, look_up()).result()
 
 
-def _claims(kind: object, items: Sequence[Item[Any]]) -> list[Claim]:
-    return [(item.topic, item.id) for item in items] if isinstance(kind, EnqueueRpc) else []
+def _claims(kind: ItemRpc[Any], items: Sequence[Item]) -> list[Claim]:
+    return [(item.topic, item.id) for item in items] if kind.rpc is methods.ENQUEUE else []
 
 
 def _was_there(value: object, error: DdqError | None) -> bool:

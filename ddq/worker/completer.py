@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterable, Sequence
 from datetime import timedelta
 from operator import attrgetter
 
-from ddq.batching import Batcher, BatchPolicy, Entry
+from ddq.batching import Batcher, BatchPolicy, Entry, Pace
 from ddq.client import Acked, Client, ItemResult, Lease, NewTask, TaskState
-from ddq.client.rpc.coalesce import IN_FLIGHT_MAX_COUNT
-from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
+from ddq.client.rpc.batch import IN_FLIGHT_MAX_COUNT
+from ddq.client.rpc.call import DEFAULT_TIMEOUT_S
 from ddq.config import LIMITS
 from ddq.durations import span_text
 from ddq.errors import (
@@ -25,7 +25,6 @@ from ddq.errors import (
     OutcomeUnknown,
     SnoozeLimit,
 )
-from ddq.pacing import Pace
 from ddq.telemetry.logs import escaping_logger
 from ddq.worker.execution import BLOCKED_NOTE, End, Outcome, error_report, error_text, task_label
 from ddq.worker.heartbeater import REQUEST_MAX_S, StoreClock

@@ -11,7 +11,7 @@ from itertools import chain, groupby
 from operator import attrgetter
 
 from ddq.client import Client, Lease, LeaseStream
-from ddq.client.rpc.route import is_route_lost
+from ddq.client.rpc.status import is_route_lost
 from ddq.client.stream.lease_stream import NON_RETRYABLE
 from ddq.config import LIMITS, MS_PER_SECOND
 from ddq.errors import DdqError, TopicNotFound

@@ -25,10 +25,10 @@ from ddq.client import (
     Task,
     TaskState,
 )
-from ddq.client.codec.batch import Item
 from ddq.client.codec.tasks import duration as duration_message
 from ddq.client.codec.tasks import verdict as verdict_message
-from ddq.client.rpc.items import raise_shared_error, split
+from ddq.client.rpc.batch import Item, split
+from ddq.client.rpc.outcome import raise_shared_error
 from ddq.config import LIMITS
 from ddq.v1 import delay_queue_service_pb2 as pb
 from tests.client.fake import check_request
@@ -76,7 +76,7 @@ def lease(
 
 def check(verb: str, refs: Sequence[LeaseRef], **fields: Any) -> None:
     """Raises what a server answers to the invalid ones among the requests that a client sends."""
-    items = [Item(ref.topic, ref.id, ref.token, 0) for ref in refs]
+    items = [Item(ref.topic, ref.id, ref.token) for ref in refs]
     for batches in split(items, ids_may_recur=True):
         for positions in batches:
             request = getattr(pb, f"Batch{verb}Request")(topic=refs[positions[0]].topic)

@@ -9,10 +9,9 @@ import pytest
 from chaos.eventually import eventually
 from ddq import errors
 from ddq.client import Backoff, Client
-from ddq.client.rpc import attempt_limit
-from ddq.client.rpc.attempt_limit import AttemptLimits
-from ddq.client.rpc.route import Route
-from ddq.client.rpc.status import NO_DETAILS, AttemptFailedError, transport_failure
+from ddq.client.rpc import connection, methods
+from ddq.client.rpc.connection import AttemptLimits
+from ddq.client.rpc.status import NO_DETAILS, Route, transport_failure
 from ddq.client.stream import subscription
 from ddq.client.stream.lease_stream import UNROUTED_MAX_COUNT
 from ddq.config import MIB
@@ -71,7 +70,7 @@ async def test_an_attempt_without_a_response_is_retried(server, proxy, monkeypat
     async with Client(proxy.address) as client:
         for _ in range(earlier_calls):
             await client.enqueue("mail")
-        monkeypatch.setattr(attempt_limit, "FIRST_LIMIT_S", 0.1)
+        monkeypatch.setattr(connection, "FIRST_LIMIT_S", 0.1)
 
         async def hang(_):
             proxy.hang_calls()
@@ -84,12 +83,14 @@ async def test_an_attempt_without_a_response_is_retried(server, proxy, monkeypat
 
 
 async def test_no_probe_takes_the_turn_of_the_first_retry(server, monkeypatch):
-    monkeypatch.setattr(attempt_limit, "FIRST_LIMIT_S", 0.01)
+    monkeypatch.setattr(connection, "FIRST_LIMIT_S", 0.01)
     async with Client(server.address) as client:
-        connection = client._connection
-        channel = connection._channel
-        with pytest.raises(AttemptFailedError, match="did not respond"):
-            await connection.call(lambda *_, **__: asyncio.Future(), pb.AckRequest(), 30, None)
+        channel, overdue = client._connection._channel, asyncio.Event()
+        monkeypatch.setattr(channel.multiplexer, "call", lambda *_: asyncio.Future())
+        call = client._connection.call(methods.ACK, pb.AckRequest(), 30, None, overdue.set)
+        sending = asyncio.create_task(call)
+        await overdue.wait()
+        sending.cancel()
         assert channel._probe is None
 
 

@@ -101,7 +101,7 @@ async def cancelled_call(client, server):
 async def test_closing_in_an_outage_ends_the_connectivity_watch(hanging, use, monkeypatch, request):
     """gRPC would report to a pending watch later, when its event loop may be closed."""
     monkeypatch.setattr("ddq.client.rpc.channel.WATCH_END_S", 10.0)
-    monkeypatch.setattr("ddq.client.rpc.multiplex.BUSY_S", 60.0)
+    monkeypatch.setattr("ddq.client.rpc.stream.BUSY_S", 60.0)
     gc.disable()
     request.addfinalizer(gc.enable)
     async with Client(hanging.address) as client:

@@ -15,12 +15,15 @@ from google.rpc import status_pb2
 
 from ddq import batching, errors
 from ddq.client import Client, LeaseRef, SyncClient
-from ddq.client.codec.batch import Item
-from ddq.client.rpc import coalesce, methods
-from ddq.client.rpc.coalesce import IN_FLIGHT_MAX_COUNT, SHARE_MIN_COUNT, Coalescer
-from ddq.client.rpc.connection import overdue_handler
-from ddq.client.rpc.items import BODY_MAX_BYTES
-from ddq.client.rpc.retry import History
+from ddq.client.rpc import batch, methods
+from ddq.client.rpc.batch import (
+    BODY_MAX_BYTES,
+    IN_FLIGHT_MAX_COUNT,
+    SHARE_MIN_COUNT,
+    Coalescer,
+    Item,
+)
+from ddq.client.rpc.outcome import History
 from ddq.client.rpc.status import AttemptFailedError, Failure, failure_of_status
 from ddq.config import LIMITS
 from ddq.task import OnConflict
@@ -86,7 +89,7 @@ class Wire:
     async def attempt(
         self, task_id: str, *, not_after_ms: int = 60_000, remaining_s: float = 60.0, size: int = 0
     ) -> int:
-        item = Item("t", task_id, b"", size)
+        item = Item("t", task_id, bytes(size))
         (result,) = await self.coalescer.attempt([item], not_after_ms, remaining_s)
         if isinstance(result, Failure):
             raise AttemptFailedError(result)
@@ -365,15 +368,15 @@ async def test_each_attempt_in_the_queue_ends_at_its_own_time() -> None:
 async def test_a_repeat_shares_a_request_only_with_repeats_of_the_same_request() -> None:
     wire = Wire()
     wire.failures = [None, failure_of_status(refusal(errors.WriteOutcomeUnknown))]
-    first, second = (Item("t", each, pb.BatchAckItem(id=each), 1, "") for each in ("1", "2"))
+    first, second = (Item("t", each, b"", "") for each in ("1", "2"))
 
-    async def attempt(*items: Item[Any]) -> list[Any]:
+    async def attempt(*items: Item) -> list[Any]:
         sent = [wire.coalescer.attempt([item], 60_000, 60.0) for item in items]
         return await asyncio.gather(*sent, return_exceptions=True)
 
-    await attempt(Item("t", "0", pb.BatchAckItem(id="0"), 1, ""))
+    await attempt(Item("t", "0", b"", ""))
     assert all(isinstance(each, Failure) for (each,) in await attempt(first, second))
-    await attempt(first, Item("t", "3", pb.BatchAckItem(id="3"), 1, ""), second)
+    await attempt(first, Item("t", "3", b"", ""), second)
     assert wire.sent == [["0"], ["1", "2"], ["1", "2"], ["3"]]
     assert wire.request_ids == ["r1", "r2", "r2", "r3"]
 
@@ -568,11 +571,11 @@ async def test_calls_that_wait_are_bounded_and_one_more_is_refused_and_not_sent(
     for name in ("Enqueue", "BatchEnqueue"):
         (step,) = server.script[name]
         server.script[name] = [held(step, first, release)]
-    monkeypatch.setattr(coalesce, "IN_FLIGHT_MAX_COUNT", 1)
+    monkeypatch.setattr(batch, "IN_FLIGHT_MAX_COUNT", 1)
     if bound == "count":
-        monkeypatch.setattr(coalesce, "WAITING_MAX_COUNT", 5)
+        monkeypatch.setattr(batch, "WAITING_MAX_COUNT", 5)
     else:
-        monkeypatch.setattr(coalesce, "WAITING_MAX_BYTES", 5 * 1_000)
+        monkeypatch.setattr(batch, "WAITING_MAX_BYTES", 5 * 1_000)
 
     def enqueue() -> asyncio.Future[Any]:
         return asyncio.ensure_future(client.enqueue("mail", b"x" * 1_000))
@@ -645,7 +648,7 @@ def test_many_deadlines_end_on_time_and_the_queue_is_searched_once_a_second() ->
 )
 async def test_a_rejection_covers_no_attempt_that_may_outlive_its_record(other_ms, expected):
     wire, history = Wire(), History(methods.CANCEL, "Cancel t/1")
-    item, other = (Item("t", task_id, b"", 0, "r") for task_id in "12")
+    item, other = (Item("t", task_id, b"", "r") for task_id in "12")
     wire.answers["1"] = refusal(errors.WriteOutcomeUnknown)
     (unknown,) = await wire.coalescer.attempt([item], 60_000, 60.0)
     wire.answers["1"] = refusal(errors.TaskLeased, covers_ms="9000")
@@ -656,18 +659,3 @@ async def test_a_rejection_covers_no_attempt_that_may_outlive_its_record(other_m
     assert wire.dates_ms == [60_000, other_ms]
     assert history.record(unknown, 1.0) is None
     assert isinstance(history.record(rejected, 2.0), expected)
-
-
-async def test_the_cancelled_timers_of_a_finished_call_do_not_keep_its_request(server):
-    server.script["Enqueue"] = [pb.EnqueueResponse(result={"created": True, "state": 1})]
-    contexts, loop = [], asyncio.get_running_loop()
-    call_at = loop.call_at
-
-    def note(*arguments, **options):
-        contexts.append(overdue_handler.get())
-        return call_at(*arguments, **options)
-
-    async with Client(server.address) as client:
-        with mock.patch.object(loop, "call_at", note):
-            await client.enqueue("t")
-    assert set(contexts) == {None}

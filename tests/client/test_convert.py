@@ -17,32 +17,38 @@ from ddq.client.codec import topics as convert_topics
 from ddq.errors import InvalidArgument, Unimplemented
 from ddq.v1 import task_pb2
 from ddq.v1.delay_queue_admin_service_pb2 import RedriveDeadTasksResponse
-from ddq.v1.delay_queue_service_pb2 import LeasedTask
+from ddq.v1.delay_queue_service_pb2 import BatchEnqueueItem, LeasedTask
 from tests.client.fake import FakeServer
 
 
+def task_spec(task: NewTask, task_id: str) -> task_pb2.TaskSpec:
+    item = BatchEnqueueItem()
+    convert.put_task(item, task, task_id)
+    return item.task
+
+
 def test_no_schedule_is_not_a_delay_of_zero() -> None:
-    assert convert.task_spec(NewTask(), "a").WhichOneof("schedule") is None
-    zero = convert.task_spec(NewTask(delay=timedelta(0)), "a")
+    assert task_spec(NewTask(), "a").WhichOneof("schedule") is None
+    zero = task_spec(NewTask(delay=timedelta(0)), "a")
     assert zero.WhichOneof("schedule") == "delay"
 
 
 def test_a_due_time_keeps_its_instant_in_any_zone() -> None:
     zone = timezone(timedelta(hours=5, minutes=30))
-    spec = convert.task_spec(NewTask(due=datetime(2030, 1, 1, 5, 30, tzinfo=zone)), "a")
+    spec = task_spec(NewTask(due=datetime(2030, 1, 1, 5, 30, tzinfo=zone)), "a")
     assert spec.due_time.ToDatetime(tzinfo=UTC) == datetime(2030, 1, 1, tzinfo=UTC)
 
 
 def test_a_due_time_without_zone_is_refused() -> None:
     naive = datetime(2030, 1, 1)  # noqa: DTZ001 - that is the point
     with pytest.raises(InvalidArgument, match="time zone"):
-        convert.task_spec(NewTask(due=naive), "a")
+        task_spec(NewTask(due=naive), "a")
 
 
 def test_a_delay_and_a_due_time_are_refused() -> None:
     task = NewTask(delay=timedelta(0), due=datetime(2030, 1, 1, tzinfo=UTC))
     with pytest.raises(InvalidArgument, match="not both"):
-        convert.task_spec(task, "a")
+        task_spec(task, "a")
 
 
 @pytest.mark.parametrize(
@@ -50,12 +56,12 @@ def test_a_delay_and_a_due_time_are_refused() -> None:
 )
 def test_text_that_is_not_utf8_is_refused(task: NewTask) -> None:
     with pytest.raises(InvalidArgument, match="UTF-8"):
-        convert.task_spec(task, "a")
+        task_spec(task, "a")
 
 
 def test_an_id_that_is_not_utf8_is_refused() -> None:
     with pytest.raises(InvalidArgument, match="UTF-8"):
-        convert.task_spec(NewTask(), "\udcff")
+        task_spec(NewTask(), "\udcff")
 
 
 def test_errors_are_kept_whatever_they_hold() -> None:
@@ -65,12 +71,12 @@ def test_errors_are_kept_whatever_they_hold() -> None:
 @pytest.mark.parametrize("value", [-1, 1 << 32])
 def test_numbers_that_do_not_fit_are_refused(value: int) -> None:
     with pytest.raises(InvalidArgument, match="max_attempts"):
-        convert.task_spec(NewTask(retry_policy=RetryPolicy(max_attempts=value)), "a")
+        task_spec(NewTask(retry_policy=RetryPolicy(max_attempts=value)), "a")
 
 
 def test_an_unset_policy_is_not_sent() -> None:
-    assert not convert.task_spec(NewTask(), "a").HasField("retry_policy")
-    spec = convert.task_spec(NewTask(retry_policy=RetryPolicy(jitter=0.0)), "a")
+    assert not task_spec(NewTask(), "a").HasField("retry_policy")
+    spec = task_spec(NewTask(retry_policy=RetryPolicy(jitter=0.0)), "a")
     assert spec.retry_policy.HasField("jitter")
     assert not spec.retry_policy.HasField("max_backoff")
 
@@ -119,7 +125,7 @@ def test_a_due_time_that_utc_does_not_have_is_refused() -> None:
     late = datetime(9999, 12, 31, 23, tzinfo=timezone(-timedelta(hours=10)))
     for due in (early, late):
         with pytest.raises(InvalidArgument, match="years 1 to 9999"):
-            convert.task_spec(NewTask(due=due), "a")
+            task_spec(NewTask(due=due), "a")
 
 
 async def test_an_empty_id_is_refused(client: Client, server: FakeServer) -> None:

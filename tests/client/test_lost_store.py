@@ -14,9 +14,9 @@ from grpc_status import rpc_status
 from chaos.eventually import eventually
 from ddq import errors
 from ddq.client import Access, Client, NewTask
-from ddq.client.rpc import attempt_limit, channel, connection
-from ddq.client.rpc.retry import Backoff
-from ddq.client.rpc.servers import Server, Servers
+from ddq.client.rpc import channel, connection
+from ddq.client.rpc.channel import Server, Servers
+from ddq.client.rpc.outcome import Backoff
 from ddq.entropy import SystemEntropy
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import delay_queue_service_pb2_grpc as queue_grpc
@@ -43,9 +43,9 @@ def no_pause(monkeypatch):
     monkeypatch.setattr(connection, "SEARCH_PAUSE_S", 0)
     monkeypatch.setattr(connection, "HEALTH_TIMEOUT_S", 60)
     # On a busy machine, the second server could otherwise win the first connection.
-    options = dict(connection.CHANNEL_OPTIONS)
+    options = dict(channel.CHANNEL_OPTIONS)
     options["grpc.happy_eyeballs_connection_attempt_delay_ms"] = 2_000
-    monkeypatch.setattr(connection, "CHANNEL_OPTIONS", tuple(options.items()))
+    monkeypatch.setattr(channel, "CHANNEL_OPTIONS", tuple(options.items()))
 
 
 @pytest.fixture
@@ -160,7 +160,7 @@ async def test_calls_in_flight_finish_on_the_old_server_and_move_nothing(start, 
     first.script["Retrieve"], first.script["Cancel"] = [poll], [fail_late]
     second.script["Cancel"] = [pb.CancelResponse()]
     monkeypatch.setattr(channel, "DRAIN_S", 0.001)
-    monkeypatch.setattr(attempt_limit, "FIRST_LIMIT_S", 600)
+    monkeypatch.setattr(connection, "FIRST_LIMIT_S", 600)
     async with client_of(first, second) as client:
         polling = asyncio.create_task(client.retrieve("mail", wait=timedelta(seconds=30)))
         cancelling = asyncio.create_task(client.cancel("mail", "c"))
@@ -168,7 +168,9 @@ async def test_calls_in_flight_finish_on_the_old_server_and_move_nothing(start, 
         link, old = client._connection, client._connection._channel
         await enqueue(client)
         # As after a third of the poll's timeout.
-        await link._probe(old, pb.RetrieveRequest(), 60, lambda: pytest.fail("the poll is cut"))
+        watch = connection._Watch(old, pb.RetrieveRequest(), 180, lambda: None, 0.0, 0)
+        monkeypatch.setattr(link, "_on_overdue", lambda _: pytest.fail("the poll is cut"))
+        await link._probe(watch, 60)
         finish.set()
         assert [lease.id for lease in await polling] == ["b"]
         await cancelling

@@ -16,9 +16,8 @@ from chaos.eventually import eventually
 from ddq import errors
 from ddq.cli.work.memory import resident_bytes
 from ddq.client import Access, Client
-from ddq.client.rpc.call_stream import IDLE_S, CallStream
-from ddq.client.rpc.multiplex import BUSY_S
 from ddq.client.rpc.status import AttemptFailedError, transport_failure
+from ddq.client.rpc.stream import BUSY_S, IDLE_S, CallStream
 from ddq.config import MIB
 from ddq.v1 import delay_queue_service_pb2 as pb
 from tests.client.fake import FakeServer, refusal, serving
@@ -126,7 +125,7 @@ async def test_calls_remain_calls_of_their_own_where_streams_are_refused(
     client: Client, server: Server, monkeypatch: pytest.MonkeyPatch, code: grpc.StatusCode
 ) -> None:
     """gRPC does not report the rejection to a client that has written something."""
-    monkeypatch.setattr("ddq.client.rpc.multiplex.REFUSED_S", 1_000.0)
+    monkeypatch.setattr("ddq.client.rpc.stream.REFUSED_S", 1_000.0)
     server.refuses = code
     await asyncio.gather(*(cancel_all(client) for _ in range(5)))
     assert len(server.streams) == 1
@@ -146,7 +145,7 @@ async def test_an_old_stream_is_used_until_the_next_one_is_accepted(
     client: Client, server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An overloaded server begins with new calls late, and with those of a stream at once."""
-    monkeypatch.setattr("ddq.client.rpc.call_stream.RENEW_S", 0.0)
+    monkeypatch.setattr("ddq.client.rpc.stream.RENEW_S", 0.0)
     await be_busy(client, server)
     server.is_silent = True
     before = len(server.carried)

@@ -13,7 +13,7 @@ from google.rpc import code_pb2, status_pb2
 from chaos.eventually import eventually
 from ddq import errors
 from ddq.client import Client, NewTask
-from ddq.client.rpc.connection import CHANNEL_OPTIONS
+from ddq.client.rpc.channel import CHANNEL_OPTIONS
 from ddq.config import MIB, Settings
 from ddq.server.transport.listener import grpc_options
 from ddq.store.topology import Node
@@ -141,7 +141,7 @@ async def test_no_request_body_exceeds_the_default_limit_of_nginx():
 
 
 async def test_no_stream_is_opened_after_a_proxy_cut_one(monkeypatch):
-    monkeypatch.setattr("ddq.client.rpc.multiplex.BUSY_S", 1_000.0)
+    monkeypatch.setattr("ddq.client.rpc.stream.BUSY_S", 1_000.0)
     cut = []
 
     class Cutting(FakeServer):

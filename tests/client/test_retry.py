@@ -13,8 +13,8 @@ from google.protobuf.message import Message
 
 from ddq import errors
 from ddq.client import Backoff, Client, LeaseRef, OnConflict, TopicSettings
-from ddq.client.rpc import connection, methods
-from ddq.client.rpc.retry import History
+from ddq.client.rpc import channel, methods
+from ddq.client.rpc.outcome import History
 from ddq.client.rpc.status import Failure
 from ddq.errors import DdqError
 from ddq.store.topology import Node
@@ -362,9 +362,9 @@ async def test_a_connection_on_which_nothing_comes_back_is_left(
     """The server hangs, or its host is gone. In tests the times are a fiftieth."""
     options = [
         (name, value // 50 if "keepalive" in name or "ping" in name else value)
-        for name, value in connection.CHANNEL_OPTIONS
+        for name, value in channel.CHANNEL_OPTIONS
     ]
-    monkeypatch.setattr(connection, "CHANNEL_OPTIONS", tuple(options))
+    monkeypatch.setattr(channel, "CHANNEL_OPTIONS", tuple(options))
 
     async def hang(_: object) -> Message:
         await asyncio.Event().wait()

@@ -4,14 +4,13 @@ import asyncio
 import math
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
 from ddq import errors
-from ddq.client import Backoff, Client, NewTask
-from ddq.client.rpc import attempt_limit, methods
-from ddq.client.rpc.hedge import Hedge
-from ddq.client.rpc.retry import Retrier
+from ddq.client import Client, NewTask
+from ddq.client.rpc import call, connection, methods
 from ddq.client.rpc.status import AttemptFailedError, failure_of_status, unanswered
 from ddq.v1 import delay_queue_service_pb2 as pb
 from tests.client.fake import refusal
@@ -28,9 +27,10 @@ async def play(rpc, script, items_count):
     """Answer each copy at its time in the script. Only the first copy has a limit."""
     loop, script = asyncio.get_running_loop(), [*script]
     timing = SimpleNamespace(wall_ms=lambda: 0, monotonic_s=loop.time, sleep=asyncio.sleep)
-    retrier = Retrier(timing, SimpleNamespace(random=lambda: 0.0), Backoff())
+    with mock.patch.object(call, "Connection"):
+        client = Client("unused:1", timing=timing, entropy=SimpleNamespace(random=lambda: 0.0))
 
-    async def send(timeout_s, on_overdue):
+    async def send(_rpc, _request, timeout_s, on_overdue):
         at_s, answer = script.pop(0)
         if not loop.time():
             loop.call_at(6, on_overdue)
@@ -40,9 +40,12 @@ async def play(rpc, script, items_count):
         raise AttemptFailedError(answer or unanswered())
 
     def attempt(_items, _not_after_ms, timeout_s):
-        return Hedge(retrier, rpc, send, timeout_s).run()
+        return client._attempt(rpc, None, list, timeout_s)
 
-    outcomes = await retrier.run(rpc, [SimpleNamespace(id="a")] * items_count, attempt, 15)
+    client._send = send
+    outcomes = await client._retry(
+        rpc, [SimpleNamespace(topic="t", id="a")] * items_count, attempt, 15
+    )
     return [type(each) if isinstance(each, Exception) else each for each in outcomes], loop.time()
 
 
@@ -94,8 +97,8 @@ def stall(first, later):
 
 
 async def test_a_stall_changes_no_answer(server, monkeypatch):
-    monkeypatch.setattr(attempt_limit, "FIRST_LIMIT_S", 0.01)
-    monkeypatch.setattr("ddq.client.rpc.hedge.attempt_limit", SimpleNamespace(FIRST_LIMIT_S=60))
+    monkeypatch.setattr(connection, "FIRST_LIMIT_S", 0.01)
+    monkeypatch.setattr(call, "COPIES_WAIT_S", 60)
     results = [{"result": {"id": "a", "created": each, "state": 1}} for each in (True, False)]
     server.script.update(
         Cancel=stall(*[refusal(errors.TaskLeased)] * 2),

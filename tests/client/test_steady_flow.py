@@ -8,16 +8,16 @@ import time
 import pytest
 
 from ddq.app.connection import Connection
+from ddq.batching import Pace
 from ddq.client import Access, Client, SyncClient
-from ddq.client.codec.batch import Item
-from ddq.client.rpc.coalesce import (
+from ddq.client.rpc.batch import (
     ENQUEUE_INTERVAL_S,
     SHARE_MIN_COUNT,
     Coalescer,
+    Item,
     note_call,
     urgent_until_s,
 )
-from ddq.pacing import Pace
 from ddq.v1 import delay_queue_service_pb2 as pb
 from tests.stateful.virtual import run_virtually
 
@@ -27,7 +27,7 @@ TRIP_S = 0.005
 class Producer:
     def __init__(self, trip_s=TRIP_S):
         self.trip_s, self.sizes, self.waits_s = trip_s, [], []
-        self.coalescer = Coalescer(self.send, str, ENQUEUE_INTERVAL_S)
+        self.coalescer = Coalescer(self.send, str, is_paced=True)
         self.now_s = asyncio.get_running_loop().time
 
     async def send(self, items, *_):
@@ -38,7 +38,7 @@ class Producer:
     async def call(self, name, topic="t", timeout_s=15):
         """Return how much longer than a round trip the call took."""
         began_s = self.now_s()
-        await self.coalescer.attempt([Item(topic, str(name), b"", 0)], 0, timeout_s)
+        await self.coalescer.attempt([Item(topic, str(name), b"")], 0, timeout_s)
         self.waits_s.append(round(self.now_s() - began_s - self.trip_s, 6))
         return self.waits_s[-1]
 
@@ -126,7 +126,7 @@ async def test_an_app_recognizes_calls_in_series(monkeypatch):
     async def is_urgent(_):
         return note_call(time.monotonic())
 
-    monkeypatch.setattr("ddq.client.rpc.coalesce.SERIES_S", 600)
+    monkeypatch.setattr("ddq.client.rpc.batch.SERIES_S", 600)
     connection = Connection("unix:unused.sock", Access())
     with connection.client:
         assert [await connection.call_async(is_urgent) for _ in range(2)] == [False, True]
@@ -142,7 +142,7 @@ def test_a_frozen_or_rewound_clock_causes_no_wait():
 
 
 async def test_close_sends_the_calls_that_wait_for_the_interval(server, monkeypatch):
-    monkeypatch.setattr("ddq.client.rpc.invoker.FLUSH_TIMEOUT_S", 60)
+    monkeypatch.setattr("ddq.client.rpc.call.FLUSH_TIMEOUT_S", 60)
     server.script["Enqueue"] = [pb.EnqueueResponse(result={"created": True, "state": 1})]
     async with Client(server.address) as client:
         await asyncio.create_task(client.enqueue("t"))

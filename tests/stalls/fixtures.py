@@ -40,7 +40,7 @@ def patient_attempts(request: pytest.FixtureRequest) -> None:
     test = request.node
     has_fake_timing = test.nodeid.startswith("tests/client/") and "timing" in request.fixturenames
     if has_fake_timing or test.name == RETRIES_UNTIL_ITS_DEADLINE:
-        request.getfixturevalue("monkeypatch").setattr("ddq.client.rpc.retry.ATTEMPT_MIN_S", 10.0)
+        request.getfixturevalue("monkeypatch").setattr("ddq.client.rpc.call.ATTEMPT_MIN_S", 10.0)
 
 
 @pytest.fixture(autouse=True)

@@ -12,7 +12,7 @@ import pytest
 
 from chaos.clusters.process import FAST_PERIODS_MS, SentinelCluster, ShardedCluster
 from chaos.eventually import eventually
-from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
+from ddq.client.rpc.call import DEFAULT_TIMEOUT_S
 from ddq.config import Settings
 from ddq.store.barrier import WAYS_OUT, DataNodes
 from ddq.store.runtime.checks import examine

@@ -133,17 +133,9 @@ class Call:
         self.abort(grpc.StatusCode.CANCELLED)
 
 
-class Stub:
-    """Its methods are their names, which ``Connection.call`` receives."""
-
-    def __getattr__(self, name):
-        return name
-
-
 class Connection:
     """Stands in for ddq.client.rpc.connection.Connection."""
 
-    queue = admin = Stub()
     is_closed = False
 
     def __init__(self, network, address, certificates, metadata):
@@ -166,8 +158,8 @@ class Connection:
             await asyncio.sleep(min(down_s, left_s) + 1e-6)
         return self.loop.time() - began_s
 
-    async def call(self, name, request, timeout_s, metadata, probes=True):
-        call = self.open(name, timeout_s)
+    async def call(self, rpc, request, timeout_s, metadata, on_overdue=None):
+        call = self.open(rpc.name, timeout_s)
         timer = self.loop.call_later(timeout_s, call.abort, grpc.StatusCode.DEADLINE_EXCEEDED)
         try:
             await call.write(request)

@@ -14,7 +14,7 @@ import pytest
 
 import ddq
 from ddq.client import Client, NewTask
-from ddq.client.rpc.invoker import Invoker
+from ddq.client.rpc.call import Invoker
 from ddq.worker import Job, Verdict, Worker
 from tests.support.server import RunningServer
 

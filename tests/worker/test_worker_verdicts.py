@@ -10,7 +10,7 @@ import pytest
 
 from ddq import errors
 from ddq.client import Client
-from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
+from ddq.client.rpc.call import DEFAULT_TIMEOUT_S
 from ddq.worker import Handler, Job, Snooze, Verdict, Worker
 from ddq.worker.heartbeater import REQUEST_MAX_S
 from tests.client.queue import LEASE, FakeQueue, lease

@@ -162,7 +162,7 @@ class World(contextlib.ExitStack):
         self.network = Network(clock, self.backend, self.journal)
         self.processes, self.outages, self.tasks, self.topics = [], [], {}, {}
         replacements = {
-            "ddq.client.rpc.invoker.Connection": functools.partial(Connection, self.network),
+            "ddq.client.rpc.call.Connection": functools.partial(Connection, self.network),
             "ddq.client.stream.lease_stream.SystemEntropy": lambda: Entropy("stream"),
             "ddq.worker.worker.run_in_thread": _run_in_thread,
             "ddq.worker.worker.stop_on_signals": _stop_on_signals,

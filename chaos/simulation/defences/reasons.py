@@ -125,13 +125,11 @@ _PYTHON = {
     },
     # The client
     "the application uses its client correctly: tests/client/test_retry.py": {
-        "client/rpc/invoker": ["_span_s:", "_check_size:"],
-    },
-    "each reply is well formed: tests/client/test_foreign_replies.py": {
-        "client/rpc/invoker": ["len(reply.results) !=", "reply is None"],
+        "client/rpc/call": ["_span_s:", "request_max_bytes"],
     },
     "the servers ignore no option, and a call raises only ddq's errors; no test is known": {
-        "client/rpc/hedge": ["OptionIgnored", "_end.expired()"],
+        "client/rpc/call": ["_end.expired()"],
+        "client/rpc/outcome": ["OptionIgnored"],
     },
     # The worker
     "the Worker never ends by a failure or when idle: tests/worker/test_worker.py": {

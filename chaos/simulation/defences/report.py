@@ -26,7 +26,7 @@ _FILES = {
     ),
     "scheduler/{}.py": "visit",
     "node/terms/{}.py": "change choice copies guard joining membership plan step_down trial",
-    "client/rpc/{}.py": "retry invoker hedge",
+    "client/rpc/{}.py": "call outcome",
     "worker/{}.py": "completer fetcher heartbeater",
 }
 _PACKAGE = Path(ddq.__file__).parent

@@ -8,10 +8,12 @@ from typing import Any
 
 from ddq.client.codec import tasks as convert
 from ddq.client.codec.arguments import wrong_type
-from ddq.client.codec.batch import Item
+from ddq.client.codec.batch import ack_items
 from ddq.client.rpc import methods
-from ddq.client.rpc.invoker import Invoker
-from ddq.client.rpc.items import AckAllRpc, ItemRpc, V, raise_shared_error
+from ddq.client.rpc.batch import Item, ItemRpc, results_of
+from ddq.client.rpc.call import Invoker
+from ddq.client.rpc.outcome import raise_shared_error
+from ddq.client.rpc.status import failure_of_status
 from ddq.client.types import (
     Acked,
     Extended,
@@ -27,12 +29,25 @@ from ddq.errors import DdqError
 from ddq.task import DropCause
 from ddq.v1 import delay_queue_service_pb2 as pb
 
+
+class _AckAll(ItemRpc[Any]):
+    """BatchAck with leases as items. It leaves results unconverted, since few are ever read."""
+
+    def batch_request(self, items: Sequence[Any], not_after_ms: int, request_id: str | None) -> Any:
+        joined = Item(items[0].topic, "", ack_items(items))
+        return super().batch_request([joined], not_after_ms, request_id)
+
+    def outcomes(self, items: Sequence[LeaseRef], reply: Any) -> Sequence[Any]:
+        results = results_of(items, reply)
+        return [failure_of_status(each.status) if each.status.code else each for each in results]
+
+
 _ACK = ItemRpc(methods.ACK, convert.acked)
 _NACK = ItemRpc(methods.NACK, convert.nacked)
 _EXTEND = ItemRpc(methods.EXTEND, convert.extended)
 _RELEASE = ItemRpc(methods.RELEASE, convert.released)
 _SNOOZE = ItemRpc(methods.SNOOZE, convert.snoozed)
-_ACK_ALL = AckAllRpc(methods.ACK, convert.acked)
+_ACK_ALL = _AckAll(methods.ACK, convert.acked)
 
 _AT_ONCE = timedelta(0)
 _SHORTEST_SNOOZE = timedelta(milliseconds=LIMITS.snooze_min_ms)
@@ -164,13 +179,9 @@ class LeaseCalls(Invoker):
         convert.put_schedule(request.next, _at_least(_AT_ONCE, delay), due)
         if payload is not None or headers is not None:
             request.next.content.CopyFrom(convert.content(payload or b"", headers or {}))
-        reply = await self._call_on_task(
-            methods.RUN_AGAIN,
-            (lease.topic, lease.id),
-            self._queue.RunAgain,
-            request,
-            self._deadline(timeout_s),
-        )
+        deadline, what = self._deadline(timeout_s), f"{lease.topic}/{lease.id}"
+        async with self._in_order({(lease.topic, lease.id)}, deadline):
+            reply = await self._call(methods.RUN_AGAIN, what, request, deadline)
         return convert.ran_again(reply.result, reply.receipt)
 
     async def nack(
@@ -305,15 +316,13 @@ class LeaseCalls(Invoker):
         reason = convert.note("reason", reason)
         return await self._settle_batch(_SNOOZE, leases, timeout_s, delay=put_off, reason=reason)
 
-    # What all of them share ----------------------------------------------------------------
-
-    async def _settle(
+    async def _settle[V](
         self, kind: ItemRpc[V], lease: LeaseRef, timeout_s: float | None, **fields: Any
     ) -> V:
         """Send one lease's id and token with ``fields``."""
         return await self._call_item(kind, _item(kind, lease, fields), timeout_s)
 
-    async def _settle_batch(
+    async def _settle_batch[V](
         self,
         kind: ItemRpc[V],
         leases: Sequence[LeaseRef],
@@ -342,7 +351,6 @@ def _check_lease(lease: LeaseRef) -> None:
         raise wrong_type("lease", lease, "a Lease or a LeaseRef")
 
 
-def _item(kind: ItemRpc[V], lease: LeaseRef, fields: Mapping[str, Any]) -> Item[Any]:
+def _item(kind: ItemRpc[Any], lease: LeaseRef, fields: Mapping[str, Any]) -> Item:
     _check_lease(lease)
-    message = kind.item(id=lease.id, lease_token=lease.token, **fields)
-    return Item(lease.topic, lease.id, message, message.ByteSize())
+    return kind.item(lease.topic, lease.id, lease_token=lease.token, **fields)

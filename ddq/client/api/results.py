@@ -10,7 +10,7 @@ from datetime import timedelta
 
 from ddq.client.api.tasks import TaskCalls
 from ddq.client.results import PENDING, Polling, result_of
-from ddq.client.rpc.route import is_route_lost
+from ddq.client.rpc.status import is_route_lost
 from ddq.client.types import Task
 from ddq.config import KIB
 from ddq.errors import DdqError, Overloaded, RequestExpired, TaskPending

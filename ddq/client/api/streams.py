@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import functools
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 import grpc
 import grpc.aio
@@ -16,10 +15,9 @@ from ddq.client.api.leases import LeaseCalls
 from ddq.client.api.tasks import TaskCalls
 from ddq.client.codec import tasks as convert
 from ddq.client.codec.arguments import check_spans
-from ddq.client.rpc.invoker import check_topics
-from ddq.client.rpc.route import Route
 from ddq.client.rpc.status import (
     AttemptFailedError,
+    Route,
     failure_of_rpc_error,
     transport_failure,
     unreadable_reply,
@@ -65,12 +63,12 @@ class StreamCalls(TaskCalls, LeaseCalls):
             raise convert.refused("max_bytes", f"is {max_bytes}; give 1 to {most}")
         return LeaseStream(
             self,
-            check_topics(topics),
+            convert.topic_names(topics),
             self._new_id,
             lease=lease,
             max_bytes=max_bytes,
             poll=poll,
-            on_change=on_change or _nothing,
+            on_change=on_change or (lambda: None),
             worker_id=self.worker_id,
             recover=partial(TaskCalls.retrieve, self, is_retry=True),
         )
@@ -87,12 +85,11 @@ class StreamCalls(TaskCalls, LeaseCalls):
             await self._connection.ready(timeout_s)
         except AttemptFailedError as attempt:
             raise attempt.failure.error from None
-        # The stubs ask for an iterator of requests, instead of which write() is used.
-        begin = cast("Callable[..., Any]", self._queue.StreamRetrieve)
-        metadata = self._metadata()
-        renew = functools.partial(self._connection.renew, self._connection.credentials, metadata)
-        note = partial(self._connection.note_errors, self._connection.moves_count)
-        return RpcStreamCall(begin(metadata=metadata), renew, self._route, note)
+        connection, metadata = self._connection, self._metadata()
+        call = connection.open_stream("StreamRetrieve", metadata)
+        renew = partial(connection.renew, connection.credentials, metadata)
+        note = partial(connection.note_errors, connection.moves_count)
+        return RpcStreamCall(call, renew, self._route, note)
 
 
 class RpcStreamCall:
@@ -107,12 +104,12 @@ class RpcStreamCall:
     def __init__(
         self,
         call: Any,
-        renew: Callable[[DdqError], bool] = lambda _: False,
-        route: Route | None = None,
-        on_error: Callable[[DdqError], None] = lambda _: None,
+        renew: Callable[[DdqError], bool],
+        route: Route,
+        on_error: Callable[[DdqError], None],
     ) -> None:
         self._on_error = on_error
-        self._route = route or Route()
+        self._route = route
         self._renew = renew
         self._call = call
 
@@ -125,11 +122,11 @@ class RpcStreamCall:
         return not self._call.done()
 
     async def write(self, message: pb.StreamRetrieveRequest) -> None:
-        """Sends a message."""
+        """Send a message."""
         try:
             await self._call.write(message)
         except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
-            # The call has ended; read() says how.
+            # The call has ended, and read() reports why.
             pass
         except asyncio.CancelledError:
             _pass_on_own_cancellation()
@@ -150,7 +147,7 @@ class RpcStreamCall:
             failure = transport_failure(grpc.StatusCode.CANCELLED, "the call was cancelled")
             raise failure.error from None
         if reply is None:
-            # gRPC could not parse it. Taken for the end, its leases would not be asked for again.
+            # gRPC could not parse it. As a normal end, this would leave its leases unrecovered.
             raise unreadable_reply().error
         self._route.has_worked = True
         return reply if isinstance(reply, pb.StreamRetrieveResponse) else None
@@ -165,7 +162,7 @@ class RpcStreamCall:
             _pass_on_own_cancellation()
 
     def cancel(self) -> None:
-        """Ends the call at once."""
+        """End the call at once."""
         self._call.cancel()
 
 
@@ -174,7 +171,3 @@ def _pass_on_own_cancellation() -> None:
     task = asyncio.current_task()
     if task is not None and task.cancelling():
         raise asyncio.CancelledError
-
-
-def _nothing() -> None:
-    pass

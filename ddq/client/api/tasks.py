@@ -9,15 +9,14 @@ from datetime import datetime, timedelta
 from typing import Any, Unpack
 
 from ddq import tracing
-from ddq.client.codec import batch as new_tasks
 from ddq.client.codec import tasks as convert
 from ddq.client.codec.arguments import by_task_id, listed
-from ddq.client.codec.batch import Item, leases_of_reply
+from ddq.client.codec.batch import leases_of_reply
 from ddq.client.rpc import methods
-from ddq.client.rpc.invoker import Invoker, check_topics
-from ddq.client.rpc.items import EnqueueRpc, ItemRpc
+from ddq.client.rpc.batch import Item, ItemRpc
+from ddq.client.rpc.call import Invoker
 from ddq.client.rpc.order import Key, wait_for_calls
-from ddq.client.rpc.steps import after_steps
+from ddq.client.rpc.outcome import after_steps
 from ddq.client.types import (
     Cancelled,
     Enqueued,
@@ -37,11 +36,12 @@ from ddq.task_options import TaskOptions, check_option_names
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2
 
-_ENQUEUE = EnqueueRpc(methods.ENQUEUE, convert.enqueued)
+_ENQUEUE = ItemRpc(methods.ENQUEUE, convert.enqueued)
 _CANCEL = ItemRpc(methods.CANCEL, convert.cancelled)
+_BATCH_GET_TASK = methods.Rpc("BatchGetTask", pb.BatchGetTaskResponse, mutates=False)
 
 _BY_ID = (OnConflict.FAIL, OnConflict.RETURN_EXISTING)
-"""Forms of which a retry is known by the id and the content of the task."""
+"""With these modes, the store recognizes a retry by the task's id and content."""
 
 _RETRIEVE_MIN_S = 0.5
 """With less time left, a further Retrieve would probably only time out."""
@@ -95,44 +95,30 @@ class TaskCalls(Invoker):
             OptionIgnored: the server enqueued the task without an option that it does not know.
             InvalidArgument, TopicNotFound, RevisionMismatch, WrongFunction, OutcomeUnknown
         """
-        item = None
-        if not (
-            on_conflict is not OnConflict.FAIL
-            or expected_revision is not None
-            or debounce_limit is not None
-            or expected_functions
-            or tracing.current is not None
-        ):
-            now_ms, random = self._timing.wall_ms(), self._entropy.token(10)
-            more: bytes | None = b""
-            if options or headers or retry_policy:
-                more = new_tasks.optional_fields(headers or {}, retry_policy, options)
-            item = new_tasks.single_item(topic, task_id, payload, delay, due, now_ms, random, more)
-        if item is None:
+        if options:
             check_option_names("enqueue", options)
-            task = NewTask(
-                payload=payload,
-                id=task_id,
-                headers=headers or {},
-                delay=delay,
-                due=due,
-                retry_policy=retry_policy,
-                on_conflict=on_conflict,
-                expected_revision=expected_revision,
-                debounce_limit=debounce_limit,
-                expected_functions=expected_functions,
-                **options,
-            )
-            # Retries of a replacement are known by the request that it was first sent in.
-            request_id = None if on_conflict in _BY_ID else ""
-            item = self._enqueue_item(topic, task, request_id)
-        if options and (key := options.get("key")) is not None:
-            return await self._enqueue_with_key(item, key, timeout_s)
+        task = NewTask(
+            payload,
+            task_id,
+            headers or {},
+            delay,
+            due,
+            retry_policy,
+            on_conflict,
+            expected_revision,
+            debounce_limit,
+            expected_functions=expected_functions,
+            **options,
+        )
+        item = self._enqueue_item(topic, task)
+        if on_conflict not in _BY_ID:
+            # The store recognizes the retry of a replacement by the id of its first request.
+            item.request_id = ""
+        if task.key is not None:
+            return await self._enqueue_with_key(item, task.key, timeout_s)
         return await self._call_item(_ENQUEUE, item, timeout_s)
 
-    async def _enqueue_with_key(
-        self, item: Item[bytes], key: str, timeout_s: float | None
-    ) -> Enqueued:
+    async def _enqueue_with_key(self, item: Item, key: str, timeout_s: float | None) -> Enqueued:
         topic = convert.text("topic", item.topic)
 
         def in_flight() -> asyncio.Future[Any]:
@@ -169,33 +155,24 @@ class TaskCalls(Invoker):
                 _ENQUEUE, items, timeout_s, request_id=request_id, after=earlier
             )
 
-    def _enqueue_items(
-        self, topic: str, tasks: Sequence[NewTask]
-    ) -> tuple[list[Item[bytes]], set[Key]]:
+    def _enqueue_items(self, topic: str, tasks: Sequence[NewTask]) -> tuple[list[Item], set[Key]]:
         """Return the items of the tasks, and the keys that they have."""
         for task in tasks:
             if not isinstance(task, NewTask):
                 raise TypeError(f"tasks has an item of type {type(task).__name__}; give a NewTask")
-        plain: list[Item[bytes] | None] = [None] * len(tasks)
-        if tracing.current is None:
-            random = self._entropy.token(10 * len(tasks))
-            topic = convert.text("topic", topic)
-            plain = new_tasks.plain_items(topic, tasks, self._timing.wall_ms(), random)
-        items = [
-            item or self._enqueue_item(topic, task) for item, task in zip(plain, tasks, strict=True)
-        ]
+        convert.text("topic", topic)
+        items = [self._enqueue_item(topic, task) for task in tasks]
         return items, {(topic, task.key) for task in tasks if task.key is not None}
 
-    def _enqueue_item(
-        self, topic: str, task: NewTask, request_id: str | None = None
-    ) -> Item[bytes]:
-        task_id = convert.given_id("task.id", task.id) or self._new_id()
-        message = new_tasks.full_item(task, task_id)
+    def _enqueue_item(self, topic: str, task: NewTask) -> Item:
+        """Encode a task once for all attempts, so that each retry has the same id."""
+        task_id = self._new_id() if task.id is None else convert.given_id("task.id", task.id)
+        request = pb.BatchEnqueueRequest()
+        message = request.items.add()
+        convert.put_task(message, task, task_id)
         if tracing.current is not None:
             tracing.current.create(topic, task_id, message.task.headers)
-        topic = convert.text("topic", topic)
-        data = new_tasks.packed(message)
-        return Item(topic, task_id, data, len(data), request_id)
+        return Item(topic, task_id, request.SerializeToString())
 
     async def retrieve(
         self,
@@ -228,7 +205,7 @@ class TaskCalls(Invoker):
         Raises:
             InvalidArgument, OutcomeUnknown
         """
-        names = check_topics(topics)
+        names = convert.topic_names(topics)
         request = pb.RetrieveRequest(
             topics=names,
             max_tasks=convert.uint("max_tasks", max_tasks, bits=32),
@@ -245,16 +222,8 @@ class TaskCalls(Invoker):
         if is_retry is not None or not request_id:
             request.attempt = pb.RETRIEVE_ATTEMPT_RETRY if is_retry else pb.RETRIEVE_ATTEMPT_FIRST
         waits_until_s = self._timing.monotonic_s() + request.wait.ToTimedelta().total_seconds()
-
-        def mark_as_retry() -> None:
-            if request.attempt:
-                request.attempt = pb.RETRIEVE_ATTEMPT_RETRY
-
-        what, method = ",".join(names), self._queue.Retrieve
         while True:
-            reply = await self._call(
-                methods.RETRIEVE, what, method, request, deadline, mark_as_retry
-            )
+            reply = await self._call(methods.RETRIEVE, ",".join(names), request, deadline)
             now_s, was_first = (
                 self._timing.monotonic_s(),
                 request.attempt == pb.RETRIEVE_ATTEMPT_FIRST,
@@ -301,8 +270,9 @@ class TaskCalls(Invoker):
             revoke_lease=revoke_lease,
             expected_functions=expected_functions,
             expected_revision=expected_revision,
-            request_id="",
         )
+        # The store recognizes a retry by the id of the first request.
+        item.request_id = ""
         return await self._call_item(_CANCEL, item, timeout_s)
 
     async def cancel_batch(
@@ -377,12 +347,10 @@ class TaskCalls(Invoker):
         what, reply, began = f"{topic} key {key!r}", pb.CancelByKeyResponse(), False
         with self._key_order.turn({(topic, key)}, cancels=True) as earlier:
             if earlier:
-                await wait_for_calls(earlier, self._retrier.remaining_s(deadline))
+                await wait_for_calls(earlier, self._remaining_s(deadline))
             while not reply.done:
                 with after_steps(f"CancelByKey {what}", reply.cancelled, began=began):
-                    reply = await self._call(
-                        methods.CANCEL_BY_KEY, what, self._queue.CancelByKey, request, deadline
-                    )
+                    reply = await self._call(methods.CANCEL_BY_KEY, what, request, deadline)
                 if not reply.done:
                     deadline, began = self._deadline(timeout_s), True
         receipts = tuple(map(convert.receipt, reply.receipts))
@@ -422,9 +390,8 @@ class TaskCalls(Invoker):
         convert.put_schedule(request, delay, due)
         if expected_revision is not None:
             request.expected_revision = convert.uint("expected_revision", expected_revision)
-        reply = await self._call_on_task(
-            methods.RESCHEDULE, (topic, task_id), self._queue.Reschedule, request, deadline
-        )
+        async with self._in_order({(topic, task_id)}, deadline):
+            reply = await self._call(methods.RESCHEDULE, f"{topic}/{task_id}", request, deadline)
         return convert.rescheduled(reply)
 
     async def get_task(
@@ -453,11 +420,7 @@ class TaskCalls(Invoker):
         )
         convert.put_duration("wait", request.wait, wait)
         reply = await self._call(
-            methods.GET_TASK,
-            f"{topic}/{task_id}",
-            self._queue.GetTask,
-            request,
-            self._deadline(timeout_s),
+            methods.GET_TASK, f"{topic}/{task_id}", request, self._deadline(timeout_s)
         )
         return convert.task(reply.task)
 
@@ -488,9 +451,7 @@ class TaskCalls(Invoker):
                     topic=convert.text("topic", topic), ids=some, view=view
                 )
                 deadline = self._deadline(timeout_s)
-                reply = await self._call(
-                    methods.GET_TASK, topic, self._queue.BatchGetTask, request, deadline
-                )
+                reply = await self._call(_BATCH_GET_TASK, topic, request, deadline)
                 found |= {each.id: convert.task(each) for each in reply.tasks}
                 ids[: len(some)] = reply.unread_ids
         except Unimplemented:
@@ -578,9 +539,7 @@ class TaskCalls(Invoker):
             view=_view(with_payload=with_payload),
             newest_first=newest_first,
         )
-        reply = await self._call(
-            methods.LIST_TASKS, topic, self._queue.ListTasks, request, self._deadline(timeout_s)
-        )
+        reply = await self._call(methods.LIST_TASKS, topic, request, self._deadline(timeout_s))
         return Page(tuple(map(convert.task, reply.tasks)), reply.next_page_token)
 
 
@@ -591,14 +550,14 @@ def _cancel_item(
     revoke_lease: bool,
     expected_functions: tuple[str, ...],
     expected_revision: int | None,
-    request_id: str | None = None,
-) -> Item[pb.BatchCancelItem]:
-    message = pb.BatchCancelItem(id=convert.text("id", task_id), revoke_lease=revoke_lease)
+) -> Item:
+    fields: dict[str, Any] = {"revoke_lease": revoke_lease}
+    convert.text("id", task_id)
     if expected_functions:
-        message.expected_functions.extend(convert.function_names(expected_functions))
+        fields["expected_functions"] = convert.function_names(expected_functions)
     if expected_revision is not None:
-        message.expected_revision = convert.uint("expected_revision", expected_revision)
-    return Item(convert.text("topic", topic), task_id, message, message.ByteSize(), request_id)
+        fields["expected_revision"] = convert.uint("expected_revision", expected_revision)
+    return _CANCEL.item(convert.text("topic", topic), task_id, **fields)
 
 
 def _view(*, with_payload: bool) -> task_pb2.TaskView.ValueType:

@@ -8,6 +8,7 @@ from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import batched
+from typing import Any
 
 from google.protobuf.field_mask_pb2 import FieldMask
 from grpc_health.v1 import health_pb2
@@ -17,9 +18,9 @@ from ddq.client.codec import tasks as convert
 from ddq.client.codec import topics as convert_topics
 from ddq.client.codec.arguments import listed
 from ddq.client.rpc import methods
-from ddq.client.rpc.invoker import Invoker
+from ddq.client.rpc.call import Invoker
+from ddq.client.rpc.outcome import after_steps
 from ddq.client.rpc.status import failure_of_status
-from ddq.client.rpc.steps import after_steps
 from ddq.client.topic_types import (
     DeadTasksDeleted,
     Redriven,
@@ -42,6 +43,8 @@ from ddq.errors import (
 )
 from ddq.v1 import delay_queue_admin_service_pb2 as pb
 from ddq.v1 import task_pb2
+
+_BATCH_DELETE_DEAD_TASK = methods.Rpc("BatchDeleteDeadTask", pb.BatchDeleteDeadTaskResponse)
 
 
 class TopicCalls(Invoker):
@@ -73,9 +76,7 @@ class TopicCalls(Invoker):
             shards=convert.uint("shards", shards, bits=32),
             settings=convert_topics.topic_settings(settings),
         )
-        reply = await self._call(
-            methods.CREATE_TOPIC, name, self._admin.CreateTopic, request, self._deadline(timeout_s)
-        )
+        reply = await self._call(methods.CREATE_TOPIC, name, request, self._deadline(timeout_s))
         if (
             settings
             and settings.dead_retention
@@ -95,9 +96,7 @@ class TopicCalls(Invoker):
             TopicNotFound, TransportError
         """
         request = pb.GetTopicRequest(name=convert.text("name", name))
-        reply = await self._call(
-            methods.GET_TOPIC, name, self._admin.GetTopic, request, self._deadline(timeout_s)
-        )
+        reply = await self._call(methods.GET_TOPIC, name, request, self._deadline(timeout_s))
         topic = convert_topics.topic(reply.topic)
         return replace(topic, denied_actions=tuple(reply.denied_actions))
 
@@ -139,13 +138,7 @@ class TopicCalls(Invoker):
             page_size=convert.uint("page_size", page_size, bits=32),
             page_token=convert.text("page_token", page_token),
         )
-        reply = await self._call(
-            methods.LIST_TOPICS,
-            "topics",
-            self._admin.ListTopics,
-            request,
-            self._deadline(timeout_s),
-        )
+        reply = await self._call(methods.LIST_TOPICS, "topics", request, self._deadline(timeout_s))
         topics = tuple(convert_topics.topic(message) for message in reply.topics)
         return Page(topics, reply.next_page_token)
 
@@ -179,9 +172,7 @@ class TopicCalls(Invoker):
         )
         if expected_revision is not None:
             request.expected_revision = convert.uint("expected_revision", expected_revision)
-        reply = await self._call(
-            methods.UPDATE_TOPIC, name, self._admin.UpdateTopic, request, self._deadline(timeout_s)
-        )
+        reply = await self._call(methods.UPDATE_TOPIC, name, request, self._deadline(timeout_s))
         return convert_topics.topic(reply.topic)
 
     async def delete_topic(self, name: str, *, timeout_s: float | None = None) -> int:
@@ -204,7 +195,6 @@ class TopicCalls(Invoker):
                 reply = await self._call(
                     methods.DELETE_TOPIC,
                     name,
-                    self._admin.DeleteTopic,
                     pb.DeleteTopicRequest(name=name, uid=uid),
                     self._deadline(timeout_s),
                 )
@@ -218,9 +208,7 @@ class TopicCalls(Invoker):
             TopicNotFound, OutcomeUnknown
         """
         request = pb.PauseTopicRequest(name=convert.text("name", name))
-        reply = await self._call(
-            methods.PAUSE_TOPIC, name, self._admin.PauseTopic, request, self._deadline(timeout_s)
-        )
+        reply = await self._call(methods.PAUSE_TOPIC, name, request, self._deadline(timeout_s))
         return convert_topics.topic(reply.topic)
 
     async def resume_topic(self, name: str, *, timeout_s: float | None = None) -> Topic:
@@ -230,9 +218,7 @@ class TopicCalls(Invoker):
             TopicNotFound, OutcomeUnknown
         """
         request = pb.ResumeTopicRequest(name=convert.text("name", name))
-        reply = await self._call(
-            methods.RESUME_TOPIC, name, self._admin.ResumeTopic, request, self._deadline(timeout_s)
-        )
+        reply = await self._call(methods.RESUME_TOPIC, name, request, self._deadline(timeout_s))
         return convert_topics.topic(reply.topic)
 
     async def purge_topic(self, name: str, *, timeout_s: float | None = None) -> int:
@@ -252,9 +238,7 @@ class TopicCalls(Invoker):
             deadline = self._deadline(timeout_s)
             request = pb.PurgeTopicRequest(name=name, request_id=request_id, uid=uid)
             with after_steps(f"PurgeTopic {name}", purged, began=began):
-                reply = await self._call(
-                    methods.PURGE_TOPIC, name, self._admin.PurgeTopic, request, deadline
-                )
+                reply = await self._call(methods.PURGE_TOPIC, name, request, deadline)
             purged, done, began = purged + reply.purged, reply.done, True
         return purged
 
@@ -287,11 +271,7 @@ class TopicCalls(Invoker):
         )
         while True:
             reply = await self._call(
-                methods.LIST_DEAD_TASKS,
-                topic,
-                self._admin.ListDeadTasks,
-                request,
-                self._deadline(timeout_s),
+                methods.LIST_DEAD_TASKS, topic, request, self._deadline(timeout_s)
             )
             for message in reply.tasks:
                 yield convert.task(message)
@@ -338,7 +318,11 @@ class TopicCalls(Invoker):
         )
 
     async def _on_dead_tasks(
-        self, rpc: methods.Rpc, topic: str, task_ids: Sequence[str] | None, timeout_s: float | None
+        self,
+        rpc: methods.Rpc[Any],
+        topic: str,
+        task_ids: Sequence[str] | None,
+        timeout_s: float | None,
     ) -> tuple[int, tuple[ItemResult[bool], ...]]:
         """Call an RPC about dead tasks until it is done; return their number and their results."""
         # The server takes none for all, and a selection that came out empty is not all.
@@ -353,10 +337,10 @@ class TopicCalls(Invoker):
             request = getattr(pb, f"{rpc.name}Request")(
                 topic=topic, ids=ids, request_id=self._new_id(), uid=uid
             )
-            method, count, began = getattr(self._admin, rpc.name), 0, False
+            count, began = 0, False
             while True:
                 with after_steps(f"{rpc.name} {topic}", count, began=began):
-                    reply = await self._call(rpc, topic, method, request, self._deadline(timeout_s))
+                    reply = await self._call(rpc, topic, request, self._deadline(timeout_s))
                 count += reply.redriven if rpc is methods.REDRIVE_DEAD_TASKS else reply.deleted
                 if reply.done:
                     return count, tuple(map(_dead_task_result, reply.results))
@@ -384,13 +368,9 @@ class TopicCalls(Invoker):
         )
         if expected_revision is not None:
             request.expected_revision = convert.uint("expected_revision", expected_revision)
-        reply = await self._call_on_task(
-            methods.DELETE_DEAD_TASK,
-            (topic, task_id),
-            self._admin.DeleteDeadTask,
-            request,
-            deadline,
-        )
+        async with self._in_order({(topic, task_id)}, deadline):
+            what = f"{topic}/{task_id}"
+            reply = await self._call(methods.DELETE_DEAD_TASK, what, request, deadline)
         return DeadDeleted(reply.revision, convert.receipt(reply.receipt))
 
     async def delete_dead_batch(
@@ -413,8 +393,7 @@ class TopicCalls(Invoker):
             )
         try:
             async with self._in_order({(topic, task_id) for task_id in revisions}, deadline):
-                method = self._admin.BatchDeleteDeadTask
-                reply = await self._call(methods.DELETE_DEAD_TASK, topic, method, request, deadline)
+                reply = await self._call(_BATCH_DELETE_DEAD_TASK, topic, request, deadline)
         except Unimplemented:
             # A server of 0.10 lacks the RPC.
             return [await self._try_to_delete(topic, item, timeout_s) for item in request.items]
@@ -438,13 +417,7 @@ class TopicCalls(Invoker):
             TopicNotFound, TransportError
         """
         request = pb.GetTopicStatsRequest(topic=convert.text("topic", topic))
-        reply = await self._call(
-            methods.GET_TOPIC_STATS,
-            topic,
-            self._admin.GetTopicStats,
-            request,
-            self._deadline(timeout_s),
-        )
+        reply = await self._call(methods.GET_TOPIC_STATS, topic, request, self._deadline(timeout_s))
         return convert_topics.topic_stats(reply)
 
     async def describe_topics(
@@ -469,7 +442,7 @@ class TopicCalls(Invoker):
             InvalidArgument, TransportError
         """
         names = [convert.text("topics", each) for each in listed("topics", topics)]
-        found, method = pb.DescribeTopicsResponse(), self._admin.DescribeTopics
+        found = pb.DescribeTopicsResponse()
         # A server of 0.10 lacks the RPC.
         with suppress(Unimplemented):
             for some in batched(names, LIMITS.batch_max_items):
@@ -481,7 +454,7 @@ class TopicCalls(Invoker):
                 )
                 deadline = self._deadline(timeout_s)
                 found.MergeFrom(
-                    await self._call(methods.DESCRIBE_TOPICS, "topics", method, request, deadline)
+                    await self._call(methods.DESCRIBE_TOPICS, "topics", request, deadline)
                 )
         matches = found.matches.items()
         return TopicDetails(
@@ -520,11 +493,7 @@ class TopicCalls(Invoker):
             page_token=convert.text("page_token", page_token),
         )
         reply = await self._call(
-            methods.LIST_TRANSITIONS,
-            f"{topic}/{task_id}",
-            self._admin.ListTransitions,
-            request,
-            self._deadline(timeout_s),
+            methods.LIST_TRANSITIONS, f"{topic}/{task_id}", request, self._deadline(timeout_s)
         )
         return TransitionPage(
             tuple(convert_topics.transition(message) for message in reply.transitions),
@@ -549,11 +518,7 @@ class TopicCalls(Invoker):
             page_token=convert.text("page_token", page_token),
         )
         reply = await self._call(
-            methods.GET_STORE_STATUS,
-            "store",
-            self._admin.GetStoreStatus,
-            request,
-            self._deadline(timeout_s),
+            methods.GET_STORE_STATUS, "store", request, self._deadline(timeout_s)
         )
         return convert_topics.store_status(reply)
 
@@ -569,7 +534,6 @@ class TopicCalls(Invoker):
         reply = await self._call(
             methods.CHECK_HEALTH,
             service or "server",
-            self._connection.health.Check,
             health_pb2.HealthCheckRequest(service=service),
             self._deadline(timeout_s),
         )

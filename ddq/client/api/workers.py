@@ -8,12 +8,13 @@ from datetime import UTC
 
 from ddq.client.codec import tasks as convert
 from ddq.client.rpc import methods
-from ddq.client.rpc.invoker import Invoker
-from ddq.client.rpc.retry import ATTEMPT_MIN_S
+from ddq.client.rpc.call import ATTEMPT_MIN_S, Invoker
 from ddq.client.rpc.status import AttemptFailedError
 from ddq.client.worker_types import HeldTask, WorkerInfo, WorkerList
 from ddq.v1 import delay_queue_admin_service_pb2 as admin_pb
 from ddq.v1 import delay_queue_service_pb2 as pb
+
+_REPORT_WORKER = methods.Rpc("ReportWorker", pb.ReportWorkerResponse)
 
 
 class WorkerCalls(Invoker):
@@ -33,9 +34,7 @@ class WorkerCalls(Invoker):
         connection.is_of_worker = True
         try:
             left_s = max(ATTEMPT_MIN_S, span_s - await connection.ready(span_s))
-            await connection.call(
-                self._queue.ReportWorker, report, left_s, self._metadata(), probes=False
-            )
+            await connection.call(_REPORT_WORKER, report, left_s, self._metadata())
         except AttemptFailedError as attempt:
             raise attempt.failure.error from None
         self._route.has_worked = True
@@ -56,9 +55,7 @@ class WorkerCalls(Invoker):
         request = admin_pb.ListWorkersRequest(
             topic=convert.text("topic", topic), limit=convert.uint("limit", limit, bits=32)
         )
-        reply = await self._call(
-            methods.LIST_WORKERS, topic, self._admin.ListWorkers, request, self._deadline(timeout_s)
-        )
+        reply = await self._call(methods.LIST_WORKERS, topic, request, self._deadline(timeout_s))
         return worker_list(reply)
 
     async def awaited_topics(self, *, timeout_s: float | None = None) -> list[str]:
@@ -70,13 +67,7 @@ class WorkerCalls(Invoker):
             TransportError
         """
         request = admin_pb.ListTopicsRequest(page_size=1, with_awaited_topics=True)
-        reply = await self._call(
-            methods.LIST_TOPICS,
-            "topics",
-            self._admin.ListTopics,
-            request,
-            self._deadline(timeout_s),
-        )
+        reply = await self._call(methods.LIST_TOPICS, "topics", request, self._deadline(timeout_s))
         return list(reply.awaited_topics)
 
 

@@ -63,7 +63,7 @@ def text(field: str, value: str) -> str:
     return value
 
 
-def given_id(field: str, value: str | None) -> str | None:
+def given_id[T: str | None](field: str, value: T) -> T:
     """Reject an empty id, for which the server would generate one.
 
     A retry would then get another id, and act a second time without saying so.
@@ -71,6 +71,11 @@ def given_id(field: str, value: str | None) -> str | None:
     if value == "":
         raise refused(field, "is empty; leave it out or give None, and the client generates one")
     return value
+
+
+def topic_names(topics: str | Sequence[str]) -> list[str]:
+    """Return one topic or several as a validated list."""
+    return [text("topics", name) for name in listed("topics", topics)]
 
 
 def function_names(given: Sequence[str]) -> list[str]:
@@ -108,11 +113,6 @@ def duration(field: str, value: timedelta | None) -> duration_pb2.Duration | Non
     return message
 
 
-def timestamp(ms: int) -> timestamp_pb2.Timestamp:
-    """Encode milliseconds since 1970."""
-    return timestamp_pb2.Timestamp(seconds=ms // 1_000, nanos=ms % 1_000 * 1_000_000)
-
-
 def put_schedule(target: _Scheduled, delay: timedelta | None, due: datetime | None) -> None:
     """Sets the oneof ``schedule``; neither means now.
 
@@ -132,7 +132,8 @@ def put_schedule(target: _Scheduled, delay: timedelta | None, due: datetime | No
         moment = target.due_time
         moment.seconds = since_epoch.days * _SECONDS_PER_DAY + since_epoch.seconds
         moment.nanos = since_epoch.microseconds * _NANOS_PER_MICROSECOND
-    put_duration("delay", target.delay, delay)
+    elif delay is not None:
+        put_duration("delay", target.delay, delay)
 
 
 def put_retry_policy(target: task_pb2.RetryPolicy, policy: values.RetryPolicy | None) -> None:
@@ -168,11 +169,22 @@ def uint(field: str, value: int, *, bits: int = 64) -> int:
     return value
 
 
-def task_spec(task: values.NewTask, task_id: str) -> task_pb2.TaskSpec:
-    """Encode a new task under the given id."""
-    spec = task_pb2.TaskSpec(id=text("task.id", task_id), payload=_payload(task.payload))
-    for key, value in _headers(task.headers).items():
-        spec.headers[text("task.headers", key)] = text("task.headers", value)
+def put_task(item: queue_pb.BatchEnqueueItem, task: values.NewTask, task_id: str) -> None:
+    """Encode a new task under the given id.
+
+    Raises:
+        InvalidArgument: a value cannot be put into a request.
+        TypeError: a value is of another type.
+    """
+    if not isinstance(task.on_conflict, int):
+        raise wrong_type("on_conflict", task.on_conflict, "an OnConflict")
+    item.on_conflict = task.on_conflict  # type: ignore[assignment]
+    spec = item.task
+    # Usual values skip the calls that check them: this runs for each task of a batch.
+    spec.id = task_id if type(task_id) is str and task_id.isascii() else text("task.id", task_id)
+    spec.payload = task.payload if type(task.payload) is bytes else _payload(task.payload)
+    if task.headers != {}:
+        spec.headers.update(_headers("task.headers", task.headers))
     put_schedule(spec, task.delay, task.due)
     if task.retry_policy is not None:
         put_retry_policy(spec.retry_policy, task.retry_policy)
@@ -185,7 +197,14 @@ def task_spec(task: values.NewTask, task_id: str) -> task_pb2.TaskSpec:
             setattr(spec, option.name, _count(option, given))
         else:
             put_duration(option.name, getattr(spec, option.name), given)
-    return spec
+    if task.expected_revision is not None:
+        item.expected_revision = uint("expected_revision", task.expected_revision)
+    if task.debounce_limit is not None:
+        put_duration("debounce_limit", item.debounce_limit, task.debounce_limit)
+    if task.requested_delay is not None:
+        put_duration("requested_delay", item.requested_delay, task.requested_delay)
+    if task.expected_functions:
+        item.expected_functions.extend(function_names(task.expected_functions))
 
 
 def _count(option: Option, value: int) -> int:
@@ -229,20 +248,16 @@ def sendable_result(given: bytes) -> bytes | None:
     return given if len(given) <= LIMITS.result_max_bytes else None
 
 
-def _headers(given: Mapping[str, str]) -> Mapping[str, str]:
+def _headers(field: str, given: Mapping[str, str]) -> dict[str, str]:
     if not hasattr(given, "items"):
         raise wrong_type("headers", given, "a dict")
-    return given
+    return {text(field, key): text(field, value) for key, value in given.items()}
 
 
 def content(payload: bytes, headers: Mapping[str, str]) -> queue_pb.TaskContent:
     """Encode the payload and headers of a next run."""
     return queue_pb.TaskContent(
-        payload=_payload(payload),
-        headers={
-            text("next.content.headers", key): text("next.content.headers", value)
-            for key, value in _headers(headers).items()
-        },
+        payload=_payload(payload), headers=_headers("next.content.headers", headers)
     )
 
 

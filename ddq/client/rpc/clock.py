@@ -18,11 +18,11 @@ from ddq.errors import DdqError, InvalidArgument, RequestExpired
 log = logging.getLogger("ddq.client")
 
 TOLERANCE_MS = Settings().max_clock_skew_ms
-"""A machine whose clock is off by no more than this is left to believe its clock."""
+"""The client does not correct a clock that is off by no more than this."""
 
 STORE_TIME = "store_time_ms"
 SERVER_TIME = "server_time_ms"
-"""Metadata of the errors that a wrong clock of the caller leads to."""
+"""The keys under which an error about ``not_after`` reports the time."""
 
 
 class Timing(Protocol):
@@ -61,9 +61,9 @@ class SystemTiming:
 class StoreTime:
     """Estimates the store's time as the local clock plus an offset.
 
-    Requests carry the moment after which they must have no effect (``not_after``), and the store
-    judges that by its own clock. A reply's store time lies between the moments at which the request
-    was sent and the reply was read; where this machine's clock says otherwise, it is wrong.
+    A request carries the time after which it must have no effect (``not_after``), and the store
+    compares that with its own clock. A reply's store time lies between the sending of the request
+    and the arrival of the reply. If this machine's clock disagrees, it is wrong.
     """
 
     def __init__(self, timing: Timing) -> None:
@@ -81,7 +81,7 @@ class StoreTime:
             sent_s: when the request was sent, in monotonic time.
         """
         read_ms = self._timing.wall_ms()
-        # By the monotonic clock: the other one may have been set in between.
+        # By the monotonic clock, because the wall clock may have been set in between.
         sent_ms = read_ms - round((self._timing.monotonic_s() - sent_s) * 1_000)
         least_ms, most_ms = store_ms - read_ms, store_ms - sent_ms
         if least_ms - TOLERANCE_MS <= self.offset_ms <= most_ms + TOLERANCE_MS:
@@ -118,12 +118,11 @@ class StoreTime:
             self.observe(int(store_ms), sent_s)
         return store_ms.isdecimal()
 
-
-def store_time_ms(reply: Message) -> int | None:
-    """Return the store's time from a reply, or from its first item that has one."""
-    for item in chain((reply,), getattr(reply, "results", ()), getattr(reply, "tasks", ())):
-        receipt = getattr(item, "receipt", None)
-        if receipt is not None and receipt.HasField("store_time"):
-            stamp = receipt.store_time
-            return int(stamp.seconds * 1_000 + stamp.nanos // 1_000_000)
-    return None
+    def learn_from_reply(self, reply: Message, sent_s: float) -> None:
+        """Observe the time in a reply's receipt, or in that of its first item that has one."""
+        for item in chain((reply,), getattr(reply, "results", ()), getattr(reply, "tasks", ())):
+            receipt = getattr(item, "receipt", None)
+            if receipt is not None and receipt.HasField("store_time"):
+                stamp = receipt.store_time
+                self.observe(stamp.seconds * 1_000 + stamp.nanos // 1_000_000, sent_s)
+                return

@@ -1,4 +1,4 @@
-"""A client's connection: waiting for it, probing it and replacing it."""
+"""A client's connection: sending a request on it, noticing that it hangs, and replacing it."""
 
 from __future__ import annotations
 
@@ -7,38 +7,51 @@ import contextlib
 import math
 import os
 import time
-from collections.abc import Awaitable, Callable, Coroutine
-from contextvars import ContextVar
-from dataclasses import replace
-from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass, field, replace
+from typing import Any
 
 import grpc
 import grpc.aio
+from google.protobuf.message import DecodeError, Message
+from grpc import ChannelConnectivity as State
 
 from ddq.client.access import Certificates, Metadata, TokenFile
-from ddq.client.fork_guard import check_process, claim_process
-from ddq.client.rpc import attempt_limit
-from ddq.client.rpc.channel import Channel
-from ddq.client.rpc.servers import STORE_LOST, Server, Servers
+from ddq.client.fork_guard import claim_process, wrong_process
+from ddq.client.rpc.channel import Channel, Server, Servers
+from ddq.client.rpc.methods import Rpc
+from ddq.client.rpc.outcome import Backoff
 from ddq.client.rpc.status import (
     AttemptFailedError,
     Failure,
     failure_of_rpc_error,
     not_connected,
+    replaced,
     transport_failure,
-    unanswered,
     unavailable_items,
+    unreadable_reply,
 )
-from ddq.client.rpc.stream_handle import drop_frames
+from ddq.client.rpc.stream import StreamHandle, drop_frames
 from ddq.config import MIB
-from ddq.errors import DdqError, PermissionDenied, Unauthenticated
+from ddq.errors import (
+    DOMAIN,
+    DdqError,
+    NotEnoughReplicas,
+    PermissionDenied,
+    StoreUnreachable,
+    Unauthenticated,
+    WriteOutcomeUnknown,
+)
 from ddq.spawning import start_soon
+from ddq.v1 import delay_queue_service_pb2 as pb
+from ddq.v1 import task_pb2
 
-if TYPE_CHECKING:
-    from ddq.v1.delay_queue_admin_service_pb2_grpc import DelayQueueAdminServiceAsyncStub
-    from ddq.v1.delay_queue_service_pb2_grpc import DelayQueueServiceAsyncStub
-
+FIRST_LIMIT_S = 6.0
+"""A request is overdue after this long: longer than a server's default wait for the store."""
+UPLOAD_BYTES_PER_S = 16 * 1_024
+"""The limit allows for a link this slow."""
+RETRY_MIN_S = 1.0
+"""A request has a limit only if its copy would get this long after the longest backoff."""
 REASON_TIMEOUT_S = 0.25
 """How long to wait for the reason that gRPC gives for a missing connection."""
 RELOAD_S = 0.5
@@ -60,61 +73,33 @@ SEARCH_PAUSE_S = 1.0
 HEALTH_TIMEOUT_S = 3.0
 """How long each of these servers gets for its handshakes and a health check."""
 
-CHANNEL_OPTIONS: tuple[tuple[str, int], ...] = (
-    # A reply may hold 3 MiB of payloads, and a page of tasks with theirs more than that.
-    ("grpc.max_receive_message_length", 64 * MIB),
-    # Above what a server takes, so that its limit is the one that answers.
-    ("grpc.max_send_message_length", 64 * MIB),
-    # A host that vanished without closing its connections is noticed within 30 s, where a long
-    # poll would wait for its deadline. More often than this, servers with default settings
-    # take pings for abuse.
-    ("grpc.keepalive_time_ms", 20_000),
-    ("grpc.keepalive_timeout_ms", 10_000),
-    # Where this is more than the time-out above, gRPC 1.85 waits for as long; its default is 1 min.
-    ("grpc.http2.ping_timeout_ms", 10_000),
-    # A server that restarts is found again within a second; the default backs off to two minutes.
-    ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.max_reconnect_backoff_ms", 1_000),
-    # The next address is tried when one stays silent this long; gRPC allows no less. The default of
-    # 250 ms would use up all that G14 allows a worker whose server has stopped.
-    ("grpc.happy_eyeballs_connection_attempt_delay_ms", 100),
-    # After a failure the name is looked up again; by default only once in 30 s.
-    ("grpc.dns_min_time_between_resolutions_ms", 1_000),
-    # Despite its name, this is the timeout for the TCP, TLS and HTTP/2 handshakes together.
-    ("grpc.min_reconnect_backoff_ms", 10_000),
-    # gRPC's own transparent retries know nothing about what is safe to retry.
-    ("grpc.enable_retries", 0),
-    # Clients in one process would otherwise share a connection, and its failures.
-    ("grpc.use_local_subchannel_pool", 1),
-)
+STORE_LOST = (StoreUnreachable, WriteOutcomeUnknown, NotEnoughReplicas)
+"""The errors of a server whose route to the store is closed, is silent, or leads only to a replaced
+master. Not RollbackDetected or ClockUnsafe, which another server might merely fail to notice."""
 
-_CLOSED = replace(
-    transport_failure(grpc.StatusCode.CANCELLED, "the client was closed"), repeatable=False
-)
+# gRPC does not show that a large response has begun to arrive. A server works on a CancelByKey, as
+# on many admin RPCs, for half of the timeout.
+_UNLIMITED = frozenset({"RetrieveRequest", "ListTasksRequest", "CancelByKeyRequest"})
+_DOMAIN = DOMAIN.encode()
 
 
-overdue_handler: ContextVar[Callable[[], None] | None] = ContextVar("overdue_handler", default=None)
-"""Starts a retry beside the current attempt. Without a handler, an overdue attempt fails."""
+@dataclass(slots=True, eq=False)
+class _Watch:
+    """A request in flight, with the timers that decide when it is overdue.
 
+    Attributes:
+        ahead_bytes: the size of all requests in flight when it was sent.
+        timers: empty once the request is finished or overdue.
+    """
 
-def _replaced() -> Failure:
-    return transport_failure(
-        grpc.StatusCode.UNAVAILABLE, "the connection was replaced before the server responded"
-    )
-
-
-class _CurrentStub:
-    """A stub whose methods use the channel that is current when they are called."""
-
-    def __init__(self, stub: Callable[[], object]) -> None:
-        self._stub = stub
-
-    def __getattr__(self, name: str) -> Callable[..., Any]:
-        def call(*args: object, **kwargs: object) -> Any:
-            return getattr(self._stub(), name)(*args, **kwargs)
-
-        setattr(self, name, call)
-        return call
+    channel: Channel
+    request: Message
+    timeout_s: float
+    on_overdue: Callable[[], None]
+    sent_s: float
+    ahead_bytes: int
+    limit_s: float = math.inf
+    timers: list[asyncio.TimerHandle] = field(default_factory=list)
 
 
 class Connection:
@@ -129,10 +114,8 @@ class Connection:
         metadata: returns what is sent with each call.
 
     Attributes:
-        queue: the stub of the queue's service; its calls may travel on a stream.
-        admin, health: the stubs of the other services.
         loop: the event loop that it belongs to; None: unknown.
-        limits: the time limits of attempts.
+        limits: decide when a request is overdue.
         is_of_worker: whether a worker sends its reports on the connection.
         is_closed: whether close() was called.
         moves_count: how often it has left a server that lost the store.
@@ -165,20 +148,15 @@ class Connection:
         self._idle_check: asyncio.Task[None] | None = None
         self._search: asyncio.Task[None] | None = None
         self.moves_count = 0
-        self.limits = attempt_limit.AttemptLimits()
-        self.queue = cast("DelayQueueServiceAsyncStub", _CurrentStub(lambda: self._channel.queue))
-        self.admin = cast(
-            "DelayQueueAdminServiceAsyncStub", _CurrentStub(lambda: self._channel.admin)
-        )
-        self.health: Any = _CurrentStub(lambda: self._channel.health)
+        self.limits = AttemptLimits()
         self.is_of_worker = False
         self.is_closed = False
 
     async def close(self) -> None:
-        """Ends calls in flight with an error."""
+        """Close all channels, which fails the calls in flight."""
         self.is_closed = True
         if self._process != os.getpid():
-            # The connection is the other process's; touching it here could hang or crash.
+            # In a fork, any use of the parent's channel could hang or crash.
             return
         for task in self._tasks:
             task.cancel()
@@ -191,11 +169,12 @@ class Connection:
 
     async def _close_channels(self) -> None:
         for channel in (self._channel, *self._draining):
-            await channel.close(_CLOSED)
+            await channel.close(_closed(definite=False))
 
     def check_process(self) -> None:
-        """Raises WrongProcessError in another process than the one that made the connection."""
-        check_process(self._process)
+        """Raise WrongProcessError in a fork of the process that made the connection."""
+        if self._process != os.getpid():
+            raise wrong_process(self._process)
 
     async def connect(self, timeout_s: float) -> None:
         """Wait for the connection, and raise at the first failure.
@@ -206,8 +185,8 @@ class Connection:
         try:
             async with asyncio.timeout(timeout_s):
                 state = self._state()
-                while state is not grpc.ChannelConnectivity.READY:
-                    has_failed = state is grpc.ChannelConnectivity.TRANSIENT_FAILURE
+                while state is not State.READY:
+                    has_failed = state is State.TRANSIENT_FAILURE
                     if has_failed and not self._servers.is_split:
                         raise (await self._not_connected()).error
                     state = await self._next_state(state)
@@ -216,25 +195,154 @@ class Connection:
         except AttemptFailedError as closed:
             raise closed.failure.error from None
 
-    async def _check_if_idle(self, remaining_s: float) -> float:
-        """Replace a connection that was dropped while idle; return the seconds that this took.
+    async def ready(self, remaining_s: float) -> float:
+        """Wait for the connection, and return the seconds that this took.
 
-        The check precedes the request, because a request without a response has an unknown outcome.
+        No request is sent without a connection. An unreachable server is then a definite failure,
+        whereas gRPC's UNAVAILABLE does not tell whether the request was sent.
 
         Raises:
-            AttemptFailedError: the client is closed.
+            AttemptFailedError: there is no connection, or the client is closed.
         """
-        # On a slow link, the request itself may need nearly all of the timeout.
-        if remaining_s < 2 * self._response_s:
-            return 0.0
-        if self._idle_check is None or self._idle_check.done():
+        loop = asyncio.get_running_loop()
+        started_s = loop.time()
+        # A worker's stream and reports watch its connection, and its extensions cannot wait. On a
+        # slow link, the request itself may need nearly all of the timeout.
+        if not self.is_of_worker and remaining_s >= 2 * self._response_s:
+            # The check comes first, because a request without a response has an unknown outcome.
             is_idle = not self._in_flight_bytes and time.time() - self._used_s >= IDLE_S
-            if not is_idle or self._state() is not grpc.ChannelConnectivity.READY:
-                return 0.0
-            self._idle_check = self._spawn(self._replace_if_dropped(self._channel))
-        started_s = asyncio.get_running_loop().time()
-        await asyncio.wait([self._idle_check], timeout=remaining_s / 3)
-        return asyncio.get_running_loop().time() - started_s
+            is_checking = self._idle_check is not None and not self._idle_check.done()
+            if is_idle and not is_checking and self._state() is State.READY:
+                self._idle_check = self._spawn(self._replace_if_dropped(self._channel))
+            if self._idle_check is not None and not self._idle_check.done():
+                await asyncio.wait([self._idle_check], timeout=remaining_s / 3)
+        if (state := self._state()) is not State.READY:
+            try:
+                async with asyncio.timeout_at(started_s + remaining_s):
+                    while state is not State.READY:
+                        state = await self._next_state(state)
+            except TimeoutError:
+                raise AttemptFailedError(await self._not_connected()) from None
+        return loop.time() - started_s
+
+    async def call[A: Message](
+        self,
+        rpc: Rpc[A],
+        request: Message,
+        timeout_s: float,
+        metadata: Metadata | None,
+        on_overdue: Callable[[], None] | None = None,
+    ) -> A:
+        """Send a request once, after ready(), and return the response.
+
+        Args:
+            on_overdue: called if the request should be sent again; see _on_slow. Without it, a slow
+                response has no effect on the connection.
+
+        Raises:
+            AttemptFailedError: the request failed.
+        """
+        channel, moves_count, data = self._channel, self.moves_count, request.SerializeToString()
+        loop = asyncio.get_running_loop()
+        sent_s, timers = loop.time(), []
+        self._in_flight_bytes += len(data)
+        channel.calls_count += 1
+        if on_overdue is not None:
+            watch = _Watch(channel, request, timeout_s, on_overdue, sent_s, self._in_flight_bytes)
+            timers, slow_s = watch.timers, min(timeout_s / 3, FIRST_LIMIT_S / 2)
+            timers.append(loop.call_at(sent_s + slow_s, self._on_slow, watch))
+        try:
+            response = await channel.multiplexer.call(rpc, data, timeout_s, metadata)
+            reply = rpc.reply.FromString(response)
+        except DecodeError:
+            failure = unreadable_reply()
+        except grpc.aio.AioRpcError as error:
+            drop_frames(error)
+            failure = failure_of_rpc_error(error)
+        except AttemptFailedError as failed:
+            failure = failed.failure
+        except asyncio.CancelledError as error:
+            drop_frames(error)
+            # A closing channel cancels its calls. The caller's own cancellation looks the same, and
+            # must pass through.
+            task = asyncio.current_task()
+            is_open = channel is self._channel and not self.is_closed
+            if is_open or (task is not None and task.cancelling()):
+                raise
+            failure = _closed(definite=False) if self.is_closed else replaced()
+        else:
+            channel.responses_count += 1
+            self._response_s = loop.time() - sent_s
+            # Each error names the domain, and a search of the bytes is faster than a loop.
+            if _DOMAIN in response:
+                self.note_errors(moves_count, *unavailable_items(reply))
+            return reply
+        finally:
+            while timers:
+                timers.pop().cancel()
+            self._in_flight_bytes -= len(data)
+            channel.calls_count -= 1
+            self._used_s = time.time()
+        self.note_errors(moves_count, failure.error)
+        if self.renew(channel.credentials, metadata, failure.error):
+            failure = replace(failure, repeatable=True)
+        raise AttemptFailedError(failure)
+
+    def open_stream(self, name: str, metadata: Metadata | None) -> StreamHandle:
+        """Start a streaming call, after ready()."""
+        return self._channel.open_stream(name, metadata)
+
+    # A slow response
+
+    def _on_slow(self, watch: _Watch) -> None:
+        """Set the timers for a request that has waited for a while.
+
+        The request is overdue at its limit, if it has one. It is also overdue if a probe finds its
+        channel silent. The probe starts after a third of the timeout and takes another third, which
+        leaves the last third for a copy on a new channel.
+        """
+        loop, request = asyncio.get_running_loop(), watch.request
+        in_flight_bytes = max(watch.ahead_bytes, self._in_flight_bytes)
+        watch.limit_s = self.limits.limit_s(request, watch.timeout_s, in_flight_bytes)
+        if watch.limit_s < math.inf:
+            # After a pause of this process, the response may only be waiting to be read.
+            overdue_s = max(watch.sent_s + watch.limit_s, loop.time() + PROBE_MIN_S)
+            watch.timers.append(loop.call_at(overdue_s, self._on_overdue, watch))
+            if not self.limits.has_exceeded(request):
+                # A proxy that alternates between two servers would send the probe to the healthy
+                # server, and the copy to the hung server again.
+                return
+        probe_s = min(watch.timeout_s / 3, watch.limit_s / 2)
+        watch.timers.append(
+            loop.call_at(watch.sent_s + probe_s, lambda: self._spawn(self._probe(watch, probe_s)))
+        )
+
+    async def _probe(self, watch: _Watch, timeout_s: float) -> None:
+        """Replace a silent channel, and make its request overdue if the new channel responds.
+
+        If both are silent, the server or the link is slow, and a copy would only add load.
+        """
+        channel, timeout_s = watch.channel, max(PROBE_MIN_S, timeout_s)
+        if (channel is self._channel or channel.is_left) and await channel.responds(timeout_s):
+            return
+        if channel is self._channel:
+            self._replace_channel()
+        is_small = watch.request.ByteSize() <= MOVE_MAX_BYTES
+        if is_small and await self._channel.responds(timeout_s):
+            self._on_overdue(watch)
+
+    def _on_overdue(self, watch: _Watch) -> None:
+        if not watch.timers:
+            return  # A probe has outlasted the request or its limit.
+        while watch.timers:
+            watch.timers.pop().cancel()
+        # The server of the open streams may hang.
+        watch.channel.multiplexer.leave()
+        waited_s = asyncio.get_running_loop().time() - watch.sent_s
+        self.limits.exceeded(watch.request, min(watch.limit_s, waited_s), watch.timeout_s)
+        watch.on_overdue()
+
+    # Replacing the channel
 
     async def _replace_if_dropped(self, channel: Channel) -> None:
         """Move to a spare channel only if it responds first: a slow link would gain nothing."""
@@ -282,140 +390,6 @@ class Connection:
             self._spawn(self._drain(spare))
         await asyncio.sleep(SEARCH_PAUSE_S)
 
-    async def ready(self, remaining_s: float) -> float:
-        """Waits for the connection; returns for how long, in seconds.
-
-        A request is not sent before the connection stands: a server that is not there is then a
-        definite failure, where gRPC's UNAVAILABLE cannot tell.
-
-        Raises:
-            AttemptFailedError: there is none, or the client is closed.
-        """
-        # A worker's stream and reports watch its connection, and its extensions cannot wait.
-        checked_s = 0.0 if self.is_of_worker else await self._check_if_idle(remaining_s)
-        state = self._state()
-        if state is grpc.ChannelConnectivity.READY:
-            return checked_s
-        started_s = asyncio.get_running_loop().time() - checked_s
-        try:
-            async with asyncio.timeout(remaining_s - checked_s):
-                while state is not grpc.ChannelConnectivity.READY:
-                    state = await self._next_state(state)
-        except TimeoutError:
-            raise AttemptFailedError(await self._not_connected()) from None
-        return asyncio.get_running_loop().time() - started_s
-
-    async def call(
-        self,
-        method: Callable[..., Awaitable[Any]],
-        request: Any,
-        timeout_s: float,
-        metadata: Metadata | None,
-        *,
-        probes: bool = True,
-    ) -> Any:
-        """Make one attempt after ready(), and return the response.
-
-        After a third of its time the connection is probed for another third, which leaves the last
-        one for a retry on a new connection. An attempt that has a limit is overdue at that limit
-        even if the connection responds, and only its retries probe the connection.
-
-        Args:
-            probes: False for a call whose slowness must not affect the others.
-
-        Raises:
-            AttemptFailedError: it failed.
-        """
-        channel, move, on_overdue = self._channel, None, overdue_handler.get()
-        # Even a cancelled timer keeps its context, and the handler refers to request and reply.
-        overdue_handler.set(None)
-        if on_overdue is None:
-            move = asyncio.timeout(None)
-            on_overdue = partial(move.reschedule, 0)
-        size_bytes, sent_s = request.ByteSize(), time.monotonic()
-        self._in_flight_bytes += size_bytes
-        channel.calls_count += 1
-        moves_count = self.moves_count
-        stop_timers = self._watch(request, timeout_s, on_overdue)
-        if not probes:
-            stop_timers()
-        try:
-            if move is None:
-                response = await method(request, timeout=timeout_s, metadata=metadata)
-            else:
-                async with move:
-                    response = await method(request, timeout=timeout_s, metadata=metadata)
-        except grpc.aio.AioRpcError as error:
-            drop_frames(error)
-            failure = failure_of_rpc_error(error)
-        except AttemptFailedError as failed:
-            failure = failed.failure
-        except TimeoutError:
-            failure = unanswered() if channel is self._channel else _replaced()
-        except asyncio.CancelledError as error:
-            drop_frames(error)
-            # A channel that is closed cancels its calls, which looks the same as the caller's own
-            # cancellation; that one must pass through.
-            task = asyncio.current_task()
-            is_open = channel is self._channel and not self.is_closed
-            if is_open or (task is not None and task.cancelling()):
-                raise
-            failure = self.closed_failure(definite=False).failure if self.is_closed else _replaced()
-        else:
-            channel.responses_count += 1
-            self._response_s = time.monotonic() - sent_s
-            self.note_errors(moves_count, *unavailable_items(response))
-            return response
-        finally:
-            stop_timers()
-            self._in_flight_bytes -= size_bytes
-            channel.calls_count -= 1
-            self._used_s = time.time()
-        self.note_errors(moves_count, failure.error)
-        if self.renew(channel.credentials, metadata, failure.error):
-            failure = replace(failure, repeatable=True)
-        raise AttemptFailedError(failure)
-
-    def _watch(
-        self, request: Any, timeout_s: float, on_overdue: Callable[[], None]
-    ) -> Callable[[], None]:
-        """Start the timers of an attempt, and return a function that stops them."""
-        channel, loop = self._channel, asyncio.get_running_loop()
-        sent_s, ahead_bytes, limit_s = loop.time(), self._in_flight_bytes, math.inf
-        timers: list[asyncio.TimerHandle] = []
-
-        def stop_timers() -> None:
-            while timers:
-                timers.pop().cancel()
-
-        def expire() -> None:
-            if not timers:
-                return  # A probe has outlasted the attempt or its limit.
-            stop_timers()
-            channel.leave_streams()
-            self.limits.exceeded(request, min(limit_s, loop.time() - sent_s), timeout_s)
-            on_overdue()
-
-        def on_slow() -> None:
-            # Not computed earlier, because that would parse every serialized batch.
-            nonlocal limit_s
-            in_flight_bytes = max(ahead_bytes, self._in_flight_bytes)
-            limit_s = self.limits.limit_s(request, timeout_s, in_flight_bytes)
-            if limit_s < math.inf:
-                # After a pause of this process, the response may only be waiting to be read.
-                overdue_s = max(sent_s + limit_s, loop.time() + PROBE_MIN_S)
-                timers.append(loop.call_at(overdue_s, expire))
-                if not self.limits.has_exceeded(request):
-                    # A proxy that alternates between two servers would send the probe to the
-                    # healthy server, and the retry to the hung server again.
-                    return
-            probe_s = min(timeout_s / 3, limit_s / 2)
-            probe = partial(self._probe, channel, request, probe_s, expire)
-            timers.append(loop.call_at(sent_s + probe_s, lambda: self._spawn(probe())))
-
-        timers.append(loop.call_later(min(timeout_s / 3, attempt_limit.FIRST_LIMIT_S / 2), on_slow))
-        return stop_timers
-
     @property
     def credentials(self) -> grpc.ChannelCredentials | None:
         """Return the TLS credentials of a call that starts now."""
@@ -437,12 +411,7 @@ class Connection:
         return has_new_token or credentials is not self.credentials
 
     def _open(self, server: Server | None = None) -> Channel:
-        route = server or self._servers.preferred
-        options: list[tuple[str, int | str]] = [*CHANNEL_OPTIONS]
-        options.append(("grpc.enable_http_proxy", int(route.is_proxied)))
-        if route.authority:
-            options.append(("grpc.default_authority", route.authority))
-        return Channel(route.target, self.certificates.current, options, server)
+        return Channel(self._servers, server, self.certificates.current)
 
     def _leave_for(self, channel: Channel) -> None:
         """Replace a channel whose calls in flight may still succeed."""
@@ -456,7 +425,7 @@ class Connection:
 
     async def _drain(self, channel: Channel) -> None:
         await channel.drain()
-        await channel.close(_replaced())
+        await channel.close(replaced())
         self._draining.remove(channel)
 
     def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
@@ -473,68 +442,89 @@ class Connection:
         if self.certificates.current is not self.credentials:
             self._replace_channel()
 
-    async def _probe(
-        self, channel: Channel, request: Any, timeout_s: float, expire: Callable[[], None]
-    ) -> None:
-        """Replace a silent channel, and make its attempt overdue if the new one responds.
-
-        If both are silent, the server or the link is slow, and a retry would only add load.
-        """
-        timeout_s = max(PROBE_MIN_S, timeout_s)
-        if (channel is self._channel or channel.is_left) and await channel.responds(timeout_s):
-            return
-        if channel is self._channel:
-            self._replace_channel()
-        is_small = request.ByteSize() <= MOVE_MAX_BYTES
-        if is_small and await self._channel.responds(timeout_s):
-            expire()
-
-    def closed_failure(self, *, definite: bool) -> AttemptFailedError:
-        """Build the error for an attempt on a closed client.
-
-        Args:
-            definite: nothing was sent.
-        """
-        return AttemptFailedError(replace(_CLOSED, error=_CLOSED.error.copy(), definite=definite))
-
     async def _not_connected(self) -> Failure:
         """Build the failure for a missing connection, with gRPC's reason."""
         said = ""
-        if self._state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
-            error = await self._channel.check_health(REASON_TIMEOUT_S)
-            said = (error and error.details()) or ""
+        if self._state() is State.TRANSIENT_FAILURE:
+            reply = await self._channel.check_health(REASON_TIMEOUT_S)
+            said = "" if isinstance(reply, bytes) else reply.details() or ""
         return not_connected(self._address, said, encrypted=self.credentials is not None)
 
-    def _state(self) -> grpc.ChannelConnectivity:
+    def _state(self) -> State:
         """Return the connection's state, and start connecting if it is idle.
 
         Raises:
             AttemptFailedError: the client was closed after the call began.
         """
-        check_process(self._process)
+        if self._process != os.getpid():
+            raise wrong_process(self._process)
         if self.is_closed:
-            raise self.closed_failure(definite=True)
+            raise AttemptFailedError(_closed(definite=True))
         state = self._channel.raw.get_state(try_to_connect=True)
-        if state is not grpc.ChannelConnectivity.READY and self._channel.server is not None:
+        if state is not State.READY and self._channel.server is not None:
             # The chosen server has failed, so gRPC chooses among all servers again.
             self._leave_for(self._open())
             state = self._channel.raw.get_state(try_to_connect=True)
         # A working connection is kept: the files may hold a new certificate and still the old key.
-        if (
-            state is grpc.ChannelConnectivity.READY
-            or time.monotonic() < self._reloaded_s + RELOAD_S
-        ):
+        if state is State.READY or time.monotonic() < self._reloaded_s + RELOAD_S:
             return state
         self._reload_certificates()
         return self._channel.raw.get_state(try_to_connect=True)
 
-    async def _next_state(self, state: grpc.ChannelConnectivity) -> grpc.ChannelConnectivity:
+    async def _next_state(self, state: State) -> State:
         """Wait until the state changes or the channel is replaced; see _state."""
         changed = self._channel.changed(state)
         while not changed.done():
             await asyncio.wait([changed], timeout=RELOAD_S)
             state = self._state()
-            has_failed = state is grpc.ChannelConnectivity.TRANSIENT_FAILURE
+            has_failed = state is State.TRANSIENT_FAILURE
             if self._servers.is_split and (has_failed or not changed.done()):
                 self._start_search()
         return state
+
+
+def _closed(*, definite: bool) -> Failure:
+    """Build the failure for a request of a closed client; ``definite``: it was not sent."""
+    failure = transport_failure(grpc.StatusCode.CANCELLED, "the client was closed")
+    return replace(failure, definite=definite, repeatable=False)
+
+
+class AttemptLimits:
+    """Computes when a request is overdue, so that a hung server cannot use up the whole timeout.
+
+    A proxy responds to pings itself and may send a health check to another server, so only the
+    missing response shows that a server hangs. The limit doubles each time that a request exceeds
+    it. The server still gets the whole timeout.
+    """
+
+    def __init__(self, backoff: Backoff | None = None) -> None:
+        self._backoff = backoff or Backoff()
+        self._exceeded_s: dict[bytes, float] = {}
+
+    def limit_s(self, request: Any, timeout_s: float, in_flight_bytes: int) -> float:
+        """Return how long to wait for the response, or infinity to wait for the whole timeout."""
+        kind = request.DESCRIPTOR
+        has_payload = getattr(request, "view", None) == task_pb2.TASK_VIEW_FULL
+        if kind.file.name != pb.DESCRIPTOR.name or kind.name in _UNLIMITED or has_payload:
+            return math.inf
+        limit_s = max(
+            FIRST_LIMIT_S + in_flight_bytes / UPLOAD_BYTES_PER_S,
+            2 * self._exceeded_s.get(_key(request), 0.0),
+        )
+        longest_backoff_s = self._backoff.delay_s(100, None, 1.0)
+        return limit_s if limit_s + longest_backoff_s + RETRY_MIN_S <= timeout_s else math.inf
+
+    def has_exceeded(self, request: Any) -> bool:
+        """Return whether an earlier attempt of the request got no response."""
+        return _key(request) in self._exceeded_s
+
+    def exceeded(self, request: Any, limit_s: float, timeout_s: float) -> None:
+        """Record that an attempt got no response within its limit."""
+        key = _key(request)
+        self._exceeded_s[key] = limit_s
+        asyncio.get_running_loop().call_later(timeout_s, self._exceeded_s.pop, key, None)
+
+
+def _key(request: Any) -> bytes:
+    """Identify a request across its attempts. A batch may change, but keeps its not_after."""
+    return bytes(getattr(request, "not_after", request).SerializeToString())

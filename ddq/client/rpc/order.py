@@ -16,7 +16,7 @@ from typing import Any, TypeAlias
 
 import grpc
 
-from ddq.client.rpc import coalesce
+from ddq.client.rpc import batch
 from ddq.client.rpc.status import transport_failure
 from ddq.errors import DdqError, Overloaded
 
@@ -51,7 +51,7 @@ class TaskLocks:
             TransportError, Overloaded: no lock is held, and the call must not be sent.
         """
         busy = self._held.keys() & keys
-        if busy and self._waiting_count >= coalesce.WAITING_MAX_COUNT:
+        if busy and self._waiting_count >= batch.WAITING_MAX_COUNT:
             raise Overloaded(
                 f"{self._waiting_count} calls are queued in this client behind earlier calls on "
                 "the same tasks; send fewer concurrent calls for each task id"

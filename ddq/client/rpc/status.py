@@ -1,7 +1,9 @@
-"""Converts gRPC statuses to the errors of ddq.errors."""
+"""Converts gRPC statuses to the errors of ddq.errors, and explains failed connections."""
 
 from __future__ import annotations
 
+import ipaddress
+import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any, cast
@@ -13,7 +15,6 @@ from google.rpc import error_details_pb2, status_pb2
 
 from ddq import errors
 from ddq.client.proxy import proxy_of
-from ddq.client.rpc.address import address_mistake
 from ddq.errors import (
     BY_REASON,
     COVERS_MS,
@@ -45,14 +46,14 @@ _FAMILY: dict[grpc.StatusCode, type[DdqError]] = {
     grpc.StatusCode.PERMISSION_DENIED: errors.PermissionDenied,
     grpc.StatusCode.UNIMPLEMENTED: errors.Unimplemented,
 }
-"""A reason that a newer server has made up still belongs to its code's family."""
+"""The error for a reason that only a newer server knows."""
 
 _REFUSED_BY_TRANSPORT: dict[grpc.StatusCode, type[DdqError]] = {
     grpc.StatusCode.UNAUTHENTICATED: errors.Unauthenticated,
     grpc.StatusCode.PERMISSION_DENIED: errors.PermissionDenied,
     grpc.StatusCode.UNIMPLEMENTED: errors.Unimplemented,
 }
-"""Codes that mean the same without the server's word for it: the call never reached a handler."""
+"""Codes that are definite even from a proxy or from gRPC: the call never reached a handler."""
 
 _REPEATABLE_BY_TRANSPORT = frozenset(
     {
@@ -65,6 +66,7 @@ _REPEATABLE_BY_TRANSPORT = frozenset(
 )
 """Not RESOURCE_EXHAUSTED: a message that is too large stays too large."""
 
+_ROUTE_LOST = "route_lost"
 _CODES = {code.value[0]: code for code in grpc.StatusCode}
 
 
@@ -75,7 +77,7 @@ class Failure:
     Attributes:
         definite: this attempt certainly had no effect.
         repeatable: the same request may succeed if it is retried.
-        retry_delay_s: what the server asks to wait before that.
+        retry_delay_s: the backoff that the server asks for.
         from_proxy: a proxy rejected it, so another attempt may have reached a server.
         covers_s: see errors.COVERS_MS.
         shared_not_after_ms: the attempt's ``not_after`` if it was coalesced, and so may differ from
@@ -116,7 +118,7 @@ _REMEDIES = (
     ),
     ("WRONG_VERSION_NUMBER", "the server does not use TLS; remove the client's TLS settings"),
 )
-"""Words of gRPC, and what they mean."""
+"""Parts of gRPC's messages, each with an explanation for the user."""
 _CLOSED_AT_ONCE = ("Socket closed", "onnection reset", "Broken pipe")
 _AT_LIMIT = "at its connection limit (--connections-max-count); see the server's log"
 
@@ -135,11 +137,58 @@ def _remedy(said: str, *, encrypted: bool) -> str | None:
     return None
 
 
+_PORT_MAX = 65_535
+_LISTS = {"ipv4": "ipv4:IP:PORT,IP:PORT", "ipv6": "ipv6:[IP]:PORT,[IP]:PORT"}
+_WITHOUT_HOST = frozenset({"unix", "unix-abstract", "vsock", "xds", "google-c2p"})
+
+
+def address_mistake(address: str) -> str | None:
+    """Return what is wrong with the form of an address and what to write, or None.
+
+    This only explains a failed connection: gRPC decides which addresses work.
+    """
+    scheme, _, rest = address.partition(":")
+    if scheme in _WITHOUT_HOST:
+        return None
+    if not re.fullmatch(r"\S+", address):
+        return f"the address {address!r} is empty or has white space; write HOST:PORT"
+    if scheme in _LISTS:
+        wrong = [each for each in rest.lstrip("/").split(",") if each and not _is_ip(each, scheme)]
+        forms = f"{_LISTS[scheme]}, or a single HOST:PORT"
+        return f"{wrong[0]} is not an {scheme} address and port; write {forms}" if wrong else None
+    return _host_mistake(re.sub(r"^dns:(//[^/]*/|/(?!/))?", "", address))
+
+
+def _host_mistake(target: str) -> str | None:
+    if "/" in target:
+        return (
+            "the address cannot be a URL or a bare path; write HOST:PORT, or unix:PATH for a socket"
+        )
+    if "," in target:
+        return f"write several servers as {_LISTS['ipv4']}, or give them one DNS name"
+    _, colon, port = target.rpartition(":")
+    if colon and port.isdecimal() and not _is_port(port):
+        return f"the port must be 1 to {_PORT_MAX}"
+    return None
+
+
+def _is_ip(entry: str, scheme: str) -> bool:
+    host, _, port = entry.rpartition(":")
+    try:
+        return scheme == f"ipv{ipaddress.ip_address(host.strip('[]')).version}" and _is_port(port)
+    except ValueError:
+        return False
+
+
+def _is_port(text: str) -> bool:
+    return 0 < int(text) <= _PORT_MAX
+
+
 def not_connected(address: str, said: str = "", *, encrypted: bool = False) -> Failure:
     """Build the failure for an unsent request: definite, unlike gRPC's UNAVAILABLE.
 
     Args:
-        said: why, in the words of gRPC.
+        said: gRPC's message.
         encrypted: whether the client uses TLS.
     """
     proxy = proxy_of(address)
@@ -187,6 +236,13 @@ def unanswered() -> Failure:
     )
 
 
+def replaced() -> Failure:
+    """Build the failure for an attempt on a connection that the client has left."""
+    return transport_failure(
+        grpc.StatusCode.UNAVAILABLE, "the connection was replaced before the server responded"
+    )
+
+
 def unreadable_reply(problem: str = "is not a valid message") -> Failure:
     """Build the failure for a reply that does not show the outcome."""
     return transport_failure(
@@ -210,11 +266,8 @@ def failure_of_rpc_error(error: grpc.aio.AioRpcError) -> Failure:
 
 def unavailable_items(reply: Any) -> list[DdqError]:
     """Return the UNAVAILABLE errors of a batch's items; none for another reply."""
-    # Each error names the domain. Searching the bytes is much faster than visiting every item.
-    if not hasattr(reply, "results") or DOMAIN.encode() not in reply.SerializeToString():
-        return []
-    code = grpc.StatusCode.UNAVAILABLE.value[0]
-    return [failure_of_status(x.status).error for x in reply.results if x.status.code == code]
+    code, results = grpc.StatusCode.UNAVAILABLE.value[0], getattr(reply, "results", ())
+    return [failure_of_status(each.status).error for each in results if each.status.code == code]
 
 
 def failure_of_status(status: status_pb2.Status) -> Failure:
@@ -225,7 +278,7 @@ def failure_of_status(status: status_pb2.Status) -> Failure:
     bad = error_details_pb2.BadRequest()
     retry_delay_s = None
     for detail in status.details:
-        # Unpack leaves its target alone and answers False for another type.
+        # Unpack leaves its target alone and returns False for another type.
         detail.Unpack(info)
         detail.Unpack(bad)
         if detail.Unpack(retry):
@@ -253,3 +306,36 @@ def failure_of_status(status: status_pb2.Status) -> Failure:
         retry_delay_s=retry_delay_s,
         covers_s=float(covers_ms) / 1_000 if covers_ms.isdecimal() else 0.0,
     )
+
+
+class Route:
+    """Tells a proxy that has lost its route to ddq from a wrong address and from an unknown method.
+
+    gRPC reports all three as UNIMPLEMENTED. A server that lacks the method says so in its message,
+    and a wrong address has never worked. A client shares its Route with its duplicates.
+
+    Attributes:
+        has_worked: a call has succeeded.
+    """
+
+    def __init__(self) -> None:
+        self.has_worked = False
+
+    def classify(self, failure: Failure) -> Failure:
+        """Return the failure, made retryable if it shows that the route is lost."""
+        said = failure.error.message
+        # Envoy turns its own 404 into a gRPC status without a message.
+        is_from_proxy = "http2 header with status: 404" in said or said == NO_DETAILS
+        is_unimplemented = isinstance(failure.error, errors.Unimplemented)
+        if not (self.has_worked and is_from_proxy and is_unimplemented):
+            return failure
+        error = errors.Unimplemented(
+            "a proxy has no route to ddq (HTTP 404); if this lasts, check the proxy's routes",
+            metadata={_ROUTE_LOST: "true"},
+        )
+        return Failure(error, definite=True, repeatable=True, from_proxy=True)
+
+
+def is_route_lost(error: BaseException) -> bool:
+    """Return whether the error is an outage, although its type is Unimplemented."""
+    return isinstance(error, errors.Unimplemented) and _ROUTE_LOST in error.metadata

@@ -14,8 +14,8 @@ from types import TracebackType
 from typing import Any, Protocol, TypeVar
 
 from ddq.client.codec import tasks as convert
-from ddq.client.rpc.retry import Backoff
-from ddq.client.rpc.route import is_route_lost
+from ddq.client.rpc.outcome import Backoff
+from ddq.client.rpc.status import is_route_lost
 from ddq.client.stream.subscription import END_S, StreamCall, Subscription
 from ddq.client.types import ItemResult, Lease, LeaseRef, Released
 from ddq.config import LIMITS, MIB

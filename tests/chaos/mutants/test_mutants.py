@@ -40,6 +40,7 @@ from ddq.store.pipeline.term_sender import TermSender
 from ddq.store.schema.scripts import load_scripts
 from ddq.store.topology.sentinel import SentinelTopology
 from ddq.store.unsafe_settings import Hazard
+from ddq.v1.delay_queue_service_pb2 import BatchEnqueueItem
 from ddq.worker import handlers
 from ddq.worker.completer import Completer
 from ddq.worker.heartbeater import Heartbeater
@@ -57,7 +58,9 @@ def test_each_mutation_has_a_scenario_that_bears_its_faults_and_promises_that_ex
 
 def test_a_mutation_changes_something_while_it_is_applied() -> None:
     def seen() -> list[object]:
-        spec = convert.task_spec(NewTask(b"", "a", delay=timedelta(seconds=5)), "a")
+        item = BatchEnqueueItem()
+        convert.put_task(item, NewTask(b"", "a", delay=timedelta(seconds=5)), "a")
+        spec = item.task
         return [
             EveryNodeSender._needed_count,
             TermSender._needed_count,

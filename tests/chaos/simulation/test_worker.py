@@ -8,8 +8,8 @@ from chaos.simulation.machine.network import Network
 from chaos.simulation.plan import Fault, Plan, Round
 from chaos.simulation.run import play
 from chaos.simulation.setup import Setup
-from ddq.client.rpc.call_stream import CallStream
 from ddq.client.rpc.connection import Connection
+from ddq.client.rpc.stream import CallStream
 from ddq.worker.execution import RETURNED
 
 pytestmark = pytest.mark.long
