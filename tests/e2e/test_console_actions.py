@@ -234,7 +234,7 @@ def test_a_running_task_shows_its_cancel(browser, visit, client):
         client.cancel("marked", "a")
     visit("topic?name=marked&view=leased")
     assert browser.texts("tbody .badge") == ["cancelled"]
-    assert browser.texts("tbody td.number")[0] == "1"
+    assert browser.texts("tbody td.number")[0].removeprefix("attempt ") == "1"
     browser.press("tbody th a")
     browser.shows(".summary .badge", ["cancelled"])
     assert "Attempt\n1" in browser.texts(".facts div")
@@ -250,7 +250,7 @@ def test_a_series_shows_its_rule_and_that_a_cancel_ends_it(browser, visit, clien
     def digest() -> None: ...
 
     with closing(app):
-        digest.options(task_id="a", every=HOUR).enqueue()
+        digest.options(task_id="a", every=HOUR, delay=HOUR).enqueue()
     client.reschedule("series", "a")
     visit("task?topic=series&id=a")
     assert browser.texts(".schedule code") == ["every 1h"]
