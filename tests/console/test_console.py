@@ -57,7 +57,7 @@ ACTIONS = (
     "/dead/delete-matches",
 )
 JOB = {"topic": "jobs", "id": "a"}
-LATER = JOB | {"amount": "1", "unit": "hours"}
+LATER = JOB | {"amount": "1", "unit": "hours", "max_tasks": "5"}
 
 
 def words(reply: Reply) -> str:
