@@ -23,6 +23,8 @@ from tests.support.dead import call_of
 
 pytestmark = pytest.mark.timeout(400)
 
+Site = tuple[str, int]
+
 HOUR = timedelta(hours=1)
 OPACITY = "return getComputedStyle(document.querySelector('main')).opacity"
 WARNING = """
@@ -54,7 +56,7 @@ def frozen(pid: int) -> Iterator[None]:
 
 
 @contextmanager
-def console_process(address: str, listen: str = "127.0.0.1:0") -> Iterator[tuple[str, int]]:
+def console_process(address: str, listen: str = "127.0.0.1:0") -> Iterator[Site]:
     """Yield the URL and the process id of a console."""
     command = [*DDQ, "console", "--address", address, "--listen", listen]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
@@ -65,54 +67,76 @@ def console_process(address: str, listen: str = "127.0.0.1:0") -> Iterator[tuple
             process.kill()
 
 
+@pytest.fixture(scope="module")
+def dev(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dev]:
+    """One server for all tests, each of which has its own topics."""
+    server = Dev(tmp_path_factory.mktemp("outages") / "data")
+    server.start()
+    try:
+        yield server
+    finally:
+        server.stop()
+
+
+@pytest.fixture(scope="module")
+def site(dev: Dev) -> Iterator[Site]:
+    with console_process(dev.address) as started:
+        yield started
+
+
 def test_a_page_that_was_opened_during_an_outage_works_afterwards(
-    browser: Browser, dev: Dev
+    browser: Browser, dev: Dev, site: Site
 ) -> None:
-    with console(dev.address) as url:
-        with SyncClient(dev.address) as client:
-            client.enqueue("mail", b"x", task_id="a", delay=HOUR)
-        dev.stop()
-        # A payload is no page: if this one retried, it would insert the payload as HTML.
-        browser.open(f"{url}task/payload?topic=mail&id=a")
-        download_retries = browser.find("[hx-get]")
-        browser.open(f"{url}task?topic=mail&id=a")
-        assert browser.texts("h1") == ["The server does not answer"]
-        footer = browser.texts("#connection")
-        dev.start("--listen", dev.address)
-        browser.shows("h1", ["a"])
-        browser.press("button", "Cancel…")
-        browser.press("dialog[open] button", "Cancel the task")
-        browser.shows(".summary .state", ["cancelled"])
-        assert footer != ["Live"]
-        assert not download_retries
+    url, _ = site
+    with SyncClient(dev.address) as client:
+        client.enqueue("opened", b"x", task_id="a", delay=HOUR)
+    dev.stop()
+    # A payload is no page: if this one retried, it would insert the payload as HTML.
+    browser.open(f"{url}task/payload?topic=opened&id=a")
+    download_retries = browser.find("[hx-get]")
+    browser.open(f"{url}task?topic=opened&id=a")
+    assert browser.texts("h1") == ["The server does not answer"]
+    footer = browser.texts("#connection")
+    dev.start("--listen", dev.address)
+    browser.shows("h1", ["a"])
+    browser.press("button", "Cancel…")
+    browser.press("dialog[open] button", "Cancel the task")
+    browser.shows(".summary .state", ["cancelled"])
+    assert footer != ["Live"]
+    assert not download_retries
 
 
-def test_a_task_page_outlives_a_restart_of_the_server(browser: Browser, dev: Dev) -> None:
-    with console(dev.address) as url:
-        with SyncClient(dev.address) as client:
-            client.create_topic("mail", settings=TopicSettings(journal=True))
-            client.enqueue("mail", call_of("send"), task_id="a", delay=HOUR)
-        browser.open(f"{url}task?topic=mail&id=a")
-        details = ".call, pre.payload, table.history"
-        before = browser.texts(details)
-        assert len(before) == 3
-        dev.stop()
-        browser.until(lambda: "The server does not answer" in browser.texts("body")[0])
-        dev.start("--listen", dev.address)
-        browser.until(lambda: "does not answer" not in browser.texts("body")[0])
-        assert browser.texts(details) == before
-        looks_live(browser)
+def test_a_task_page_outlives_a_restart_of_the_server(
+    browser: Browser, dev: Dev, site: Site
+) -> None:
+    url, _ = site
+    with SyncClient(dev.address) as client:
+        client.create_topic("restart", settings=TopicSettings(journal=True))
+        client.enqueue("restart", call_of("send"), task_id="a", delay=HOUR)
+    browser.open(f"{url}task?topic=restart&id=a")
+    details = ".call, pre.payload, table.history"
+    before = browser.texts(details)
+    assert len(before) == 3
+    dev.stop()
+    browser.until(lambda: "The server does not answer" in browser.texts("body")[0])
+    dev.start("--listen", dev.address)
+    browser.until(lambda: "does not answer" not in browser.texts("body")[0])
+    assert browser.texts(details) == before
+    looks_live(browser)
 
 
 @pytest.mark.parametrize("part", ["console", "server", "store"])
-def test_numbers_look_outdated_while_a_process_hangs(browser: Browser, dev: Dev, part: str) -> None:
-    with console_process(dev.address) as (url, pid), SyncClient(dev.address) as client:
-        client.enqueue("mail", delay=HOUR)
-        browser.open(f"{url}topic?name=mail")
+def test_numbers_look_outdated_while_a_process_hangs(
+    browser: Browser, dev: Dev, site: Site, part: str
+) -> None:
+    url, pid = site
+    with SyncClient(dev.address) as client:
+        client.enqueue(part, delay=HOUR)
+        browser.open(f"{url}topic?name={part}")
         with frozen({"console": pid, "server": dev.pid, "store": dev.store_pid}[part]):
             looks_outdated(browser, f"The {part} does not answer")
             assert browser.texts(".figures dd")[0] == "1"
-        client.enqueue("mail", delay=HOUR)
+        client.enqueue(part, delay=HOUR)
         browser.until(lambda: browser.texts(".figures dd")[0] == "2")
         looks_live(browser)
 
@@ -124,23 +148,26 @@ def test_a_list_and_its_filter_outlive_a_restart_of_the_console(browser: Browser
     with console_process(dev.address) as (url, _):
         browser.open(url)
     looks_outdated(browser, "The console does not answer")
-    browser.type("#filter input", "sm")
+    browser.type("#filter input", "sms")
     with console_process(dev.address, urlsplit(url).netloc):
         browser.shows("tbody th", ["sms"])
         looks_live(browser)
 
 
-def test_a_page_that_stops_updating_is_not_called_live(browser: Browser, dev: Dev) -> None:
-    with console(dev.address) as url, SyncClient(dev.address) as client:
-        client.enqueue("mail", task_id="a")
-        client.nack(*client.retrieve("mail", wait=timedelta(seconds=20)), dead_letter=True)
-        browser.open(f"{url}topic?name=mail&view=dead")
+def test_a_page_that_stops_updating_is_not_called_live(
+    browser: Browser, dev: Dev, site: Site
+) -> None:
+    url, _ = site
+    with SyncClient(dev.address) as client:
+        client.enqueue("deleted", task_id="a")
+        client.nack(*client.retrieve("deleted", wait=timedelta(seconds=20)), dead_letter=True)
+        browser.open(f"{url}topic?name=deleted&view=dead")
         browser.press("#select-all")
         browser.until(lambda: "tasks are selected" in "".join(browser.texts("#outdated")))
         browser.press("#select-all")
         looks_live(browser)
-        client.delete_dead("mail", "a")
-        client.delete_topic("mail")
+        client.delete_dead("deleted", "a")
+        client.delete_topic("deleted")
         browser.shows("h1", ["Not found"])
         assert browser.texts("#connection") == [""]
 
@@ -185,7 +212,9 @@ async def test_a_sick_node_is_shown_and_an_action_outlasts_a_failover(
             dump = Path((await cluster.command(sick, "CONFIG", "GET", "dir"))[1]) / "dump.rdb"
             dump.unlink(missing_ok=True)
             dump.mkdir()
-            await cluster.command(sick, "CONFIG", "SET", "save", "1 0")
+            # Otherwise a replica that cannot save exits at the next write.
+            ignore = ("replica-ignore-disk-write-errors", "yes")
+            await cluster.command(sick, "CONFIG", "SET", "save", "1 0", *ignore)
             await asyncio.to_thread(see_the_sick_node, url, sick.address)
             dump.rmdir()
             await asyncio.to_thread(open_the_dialog, url, client)
