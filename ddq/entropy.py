@@ -13,8 +13,8 @@ from typing import Protocol
 
 _POOL_BYTES = 4_096
 
-_VERSION_AND_VARIANT = 7 << 76 | 0b10 << 62
-_WITHOUT_VERSION_AND_VARIANT = ~(0xF << 76 | 0b11 << 62)
+_WITH_VARIANT = dict(zip("0123456789abcdef", "89ab" * 4, strict=True))
+"""A hex digit with its first two bits set to a UUID's variant."""
 
 
 class Entropy(Protocol):
@@ -85,8 +85,7 @@ def uuid7(now_ms: int, entropy: Entropy) -> str:
 
 
 def uuid7_of(now_ms: int, random: bytes) -> str:
-    """The UUIDv7 of a moment and 10 random bytes."""
-    # By arithmetic on one number: a uuid.UUID takes four times as long, for each task.
-    value = now_ms << 80 | int.from_bytes(random, "big")
-    digits = f"{value & _WITHOUT_VERSION_AND_VARIANT | _VERSION_AND_VARIANT:032x}"
-    return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
+    """Return the UUIDv7 of a time and 10 random bytes."""
+    # A uuid.UUID takes several times as long, for each task.
+    ms, bits = now_ms.to_bytes(6).hex(), random.hex()
+    return f"{ms[:8]}-{ms[8:]}-7{bits[1:4]}-{_WITH_VARIANT[bits[4]]}{bits[5:8]}-{bits[8:]}"

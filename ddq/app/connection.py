@@ -8,12 +8,10 @@ import threading
 import time
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, ClassVar, TypeVar
 
 from ddq.client import Access, Client, SyncClient
 from ddq.client.rpc.batch import note_call
-from ddq.client.sync import Finished, reported
 from ddq.config import DEFAULT_ADDRESS
 from ddq.worker.bridge import call_in
 
@@ -113,7 +111,9 @@ class _Call:
     request: Callable[[Client], Coroutine[Any, Any, Any]]
     context: contextvars.Context
     result: asyncio.Future[Any]
-    task: asyncio.Task[Any] | None = None
+    task: asyncio.Task[None] | None = None
+    value: Any = None
+    error: BaseException | None = None
 
 
 class _Bridge:
@@ -128,7 +128,7 @@ class _Bridge:
         self._client = client
         self._submit = client._submit  # noqa: SLF001 - fails instead of hanging after a close
         self._new: list[_Call] = []
-        self._finished: list[tuple[_Call, Finished]] = []
+        self._finished: list[_Call] = []
 
     # In the caller's loop
 
@@ -153,28 +153,35 @@ class _Bridge:
         with contextlib.suppress(RuntimeError):
             self._submit(lambda: call.task and call.task.cancel())
 
-    def _deliver(self, finished: list[tuple[_Call, Finished]]) -> None:
-        for call, (value, error) in finished:
-            if call.result.done() or isinstance(error, asyncio.CancelledError):
+    def _deliver(self, calls: list[_Call]) -> None:
+        for call in calls:
+            if call.result.done() or isinstance(call.error, asyncio.CancelledError):
                 call.result.cancel()
-            elif error is not None:
-                call.result.set_exception(error)
+            elif call.error is not None:
+                call.result.set_exception(call.error)
             else:
-                call.result.set_result(value)
+                call.result.set_result(call.value)
 
     # In the client's loop
 
     def _start(self, calls: list[_Call]) -> None:
         loop, client = asyncio.get_running_loop(), self._client.client
         for call in calls:
-            work = reported(call.request(client), partial(self._finish, call))
+            # An eager task cannot be cancelled before _run has begun, so each call gets a result.
+            work = self._run(call, client)
             call.task = asyncio.Task(work, loop=loop, context=call.context, eager_start=True)
 
-    def _finish(self, call: _Call, finished: Finished) -> None:
-        self._finished.append((call, finished))
+    async def _run(self, call: _Call, client: Client) -> None:
+        try:
+            call.value = await call.request(client)
+        except GeneratorExit:
+            raise  # The loop is gone, as in a fork.
+        except BaseException as error:  # noqa: BLE001 - the caller raises it
+            call.error = error
+        self._finished.append(call)
         if len(self._finished) == 1:
             asyncio.get_running_loop().call_soon(self._hand_back)
 
     def _hand_back(self) -> None:
-        finished, self._finished = self._finished, []
-        call_in(self.loop, self._deliver, finished)
+        calls, self._finished = self._finished, []
+        call_in(self.loop, self._deliver, calls)

@@ -444,18 +444,29 @@ class TaskFunction(Generic[P, R]):
             return options | {"debounce_limit": _NO_LIMIT}
         return options
 
-    async def _enqueue(self, call: Encoded, options: dict[str, Any], client: Client) -> Enqueued:
+    def _enqueue(
+        self, call: Encoded, options: dict[str, Any], client: Client
+    ) -> Coroutine[Any, Any, Enqueued]:
         if "on_conflict" in options and options["on_conflict"] not in _KEEPING:
             replace = functools.partial(client.enqueue, self.topic, call.payload, **options)
             task_id = options.get("task_id") or ""
-            return await guarded(self.topic, task_id, self._names, self._is_foreign, replace)
-        try:
-            return await client.enqueue(self.topic, call.payload, **options)
-        except TaskIdConflict as error:
-            if not (call.equivalents and is_other_content(error)):
-                raise
-        following = Encoded(call.equivalents[0], call.equivalents[1:])
-        return await self._enqueue(following, options, client)
+            return guarded(self.topic, task_id, self._names, self._is_foreign, replace)
+        if call.equivalents:
+            return self._enqueue_any_form(call, options, client)
+        return client.enqueue(self.topic, call.payload, **options)
+
+    async def _enqueue_any_form(
+        self, call: Encoded, options: dict[str, Any], client: Client
+    ) -> Enqueued:
+        """Enqueue a call. If its id has other content, that may be another form of the call."""
+        *forms, last = call.payload, *call.equivalents
+        for payload in forms:
+            try:
+                return await client.enqueue(self.topic, payload, **options)
+            except TaskIdConflict as error:
+                if not is_other_content(error):
+                    raise
+        return await client.enqueue(self.topic, last, **options)
 
     @property
     def _compares_content(self) -> bool:

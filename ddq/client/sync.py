@@ -38,9 +38,6 @@ ever had one, so a new loop for each short-lived client would never be freed."""
 P = ParamSpec("P")
 R = TypeVar("R")
 
-type Finished = tuple[Any, BaseException | None]
-"""The result of a coroutine, or its exception."""
-
 
 def _blocking(
     method: Callable[Concatenate[Client, P], Coroutine[Any, Any, R]],
@@ -85,17 +82,6 @@ def _close_idle_loops(process: int = os.getpid()) -> None:
     # A fork shares the selectors with its parent, which still needs them.
     while _idle_loops and process == os.getpid():
         _idle_loops.pop().close()
-
-
-async def reported(work: Coroutine[Any, Any, R], report: Callable[[Finished], object]) -> None:
-    """Pass the outcome of some work to ``report``. Start this eagerly, so that it always reports.
-
-    An ordinary task with a done callback would take two more turns of the event loop.
-    """
-    try:
-        report((await work, None))
-    except BaseException as error:  # noqa: BLE001 - the caller raises it
-        report((None, error))
 
 
 async def _end(client: Client, loop: asyncio.AbstractEventLoop) -> None:
@@ -201,14 +187,21 @@ class SyncClient:
             RuntimeError: the client is closed, the interpreter is exiting, or this is called in the
                 client's own thread, for example by a callback.
         """
-        # run_coroutine_threadsafe does the same with two chained futures, which cost more.
-        finished: queue.SimpleQueue[Finished] = queue.SimpleQueue()
+        # run_coroutine_threadsafe would cost two futures and two more turns of the event loop.
+        finished: queue.SimpleQueue[tuple[Any, BaseException | None]] = queue.SimpleQueue()
         task: asyncio.Task[None] | None = None
+
+        async def report() -> None:
+            urgent_until_s.set(math.inf)
+            try:
+                finished.put((await work, None))
+            except BaseException as error:  # noqa: BLE001 - the caller raises it
+                finished.put((None, error))
 
         def start() -> None:
             nonlocal task
-            urgent_until_s.set(math.inf)
-            task = asyncio.Task(reported(work, finished.put), loop=self._loop, eager_start=True)
+            # An eager task cannot be cancelled before it has begun, so it always reports.
+            task = asyncio.Task(report(), loop=self._loop, eager_start=True)
 
         try:
             self._submit(start)

@@ -75,7 +75,7 @@ def test_every_method_of_an_app_is_classified():
         *("cancel_by_key", "cancel_by_key_on_commit", "arguments", "function_name", "close"),
         *("middleware", "on_error", "on_start", "on_stop", "worker"),
     }
-    members = (vars(App) | vars(AppGroup)).items()
+    members = inspect.getmembers(App) + inspect.getmembers(AppGroup)
     found = {name for name, each in members if name[0] != "_" and callable(each)}
     assert {name.removesuffix("_async") for name in found} == with_options | without
 

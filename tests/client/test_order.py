@@ -78,6 +78,21 @@ async def test_a_request_in_flight_blocks_only_mutations_of_its_task(client, ser
     assert [request.id for request in server.requests["Cancel"]] == ["b", "a"]
 
 
+async def test_a_cancel_of_a_key_waits_for_the_request_of_a_cancelled_enqueue(client, server):
+    step, release = held(ENQUEUED)
+    server.script.update(Enqueue=[step], CancelByKey=[pb.CancelByKeyResponse(done=True)])
+    enqueuing = asyncio.create_task(client.enqueue("mail", key="k", timeout_s=100))
+    await eventually(lambda: server.requests["Enqueue"], None)
+    enqueuing.cancel()
+    await asyncio.wait([enqueuing])
+    with pytest.raises(errors.TransportError, match=r"not sent.*the same key"):
+        await client.cancel_by_key("mail", "k", timeout_s=0.05)
+    release.set()
+    await client.cancel_by_key("mail", "k")
+    assert not client._key_order.enqueues
+    assert not client._key_order.cancels
+
+
 async def test_a_finished_item_does_not_wait_for_the_rest_of_its_batch(client, server):
     step, release = held(pb.BatchEnqueueResponse(results=[READY]))
     partly = pb.BatchEnqueueResponse(results=[READY, {"status": refusal(errors.Overloaded)}])

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import closing, suppress
 from datetime import datetime, timedelta
 from typing import Any, Unpack
 
@@ -15,7 +14,7 @@ from ddq.client.codec.batch import leases_of_reply
 from ddq.client.rpc import methods
 from ddq.client.rpc.batch import Item, ItemRpc
 from ddq.client.rpc.call import Invoker
-from ddq.client.rpc.order import Key, wait_for_calls
+from ddq.client.rpc.order import Key, KeyTurn
 from ddq.client.rpc.outcome import after_steps
 from ddq.client.types import (
     Cancelled,
@@ -114,18 +113,7 @@ class TaskCalls(Invoker):
         if on_conflict not in _BY_ID:
             # The store recognizes the retry of a replacement by the id of its first request.
             item.request_id = ""
-        if task.key is not None:
-            return await self._enqueue_with_key(item, task.key, timeout_s)
-        return await self._call_item(_ENQUEUE, item, timeout_s)
-
-    async def _enqueue_with_key(self, item: Item, key: str, timeout_s: float | None) -> Enqueued:
-        topic = convert.text("topic", item.topic)
-
-        def in_flight() -> asyncio.Future[Any]:
-            return self._coalescers[_ENQUEUE].in_flight(topic)
-
-        with self._key_order.turn({(topic, key)}, in_flight=in_flight) as earlier:
-            return await self._call_item(_ENQUEUE, item, timeout_s, earlier)
+        return await self._call_item(_ENQUEUE, item, timeout_s, task.key)
 
     async def enqueue_batch(
         self,
@@ -150,9 +138,9 @@ class TaskCalls(Invoker):
         """
         items, keys = self._enqueue_items(topic, tasks)
         request_id = convert.given_id("request_id", request_id) or self._new_id()
-        with self._key_order.turn(keys) if keys else nullcontext() as earlier:
+        with closing(KeyTurn(self._key_order, keys)) as turn:
             return await self._call_batches(
-                _ENQUEUE, items, timeout_s, request_id=request_id, after=earlier
+                _ENQUEUE, items, timeout_s, request_id=request_id, turn=turn
             )
 
     def _enqueue_items(self, topic: str, tasks: Sequence[NewTask]) -> tuple[list[Item], set[Key]]:
@@ -345,9 +333,8 @@ class TaskCalls(Invoker):
             revoke_lease=revoke_lease,
         )
         what, reply, began = f"{topic} key {key!r}", pb.CancelByKeyResponse(), False
-        with self._key_order.turn({(topic, key)}, cancels=True) as earlier:
-            if earlier:
-                await wait_for_calls(earlier, self._remaining_s(deadline))
+        with closing(KeyTurn(self._key_order, {(topic, key)}, cancels=True)) as turn:
+            await turn.wait(self._remaining_s(deadline))
             while not reply.done:
                 with after_steps(f"CancelByKey {what}", reply.cancelled, began=began):
                     reply = await self._call(methods.CANCEL_BY_KEY, what, request, deadline)

@@ -457,15 +457,16 @@ _LEASE_READERS: Mapping[str, Callable[[queue_pb.LeasedTask], object]] = {
 
 def enqueued(result: queue_pb.EnqueueResult, given: task_pb2.Receipt) -> values.Enqueued:
     """Decode the result of Enqueue."""
+    # By position, which is faster: this runs for each task of a batch.
     return values.Enqueued(
-        id=result.id,
-        created=result.created,
-        state=enum(TaskState, result.state),
-        revision=result.revision,
-        incarnation=result.incarnation,
-        due_time=time(result, "due_time"),
-        receipt=receipt(given),
-        is_successor=result.is_successor,
+        result.id,
+        result.created,
+        enum(TaskState, result.state),
+        result.revision,
+        result.incarnation,
+        time(result, "due_time"),
+        receipt(given),
+        result.is_successor,
     )
 
 

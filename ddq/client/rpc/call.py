@@ -35,7 +35,7 @@ from ddq.client.rpc.batch import Coalescer, Item, ItemRpc, item_results, split
 from ddq.client.rpc.clock import StoreTime, SystemTiming, Timing
 from ddq.client.rpc.connection import FIRST_LIMIT_S, AttemptLimits, Connection
 from ddq.client.rpc.methods import ENQUEUE, EXTEND, RETRIEVE, Rpc
-from ddq.client.rpc.order import Calls, Key, KeyOrder, TaskLocks, wait_for_calls
+from ddq.client.rpc.order import Key, KeyOrder, KeyTurn, TaskLocks
 from ddq.client.rpc.outcome import Backoff, Copies, Progress, Rank, raise_shared_error
 from ddq.client.rpc.status import AttemptFailedError, Failure, Route, replaced
 from ddq.client.types import ItemResult
@@ -210,12 +210,12 @@ class Invoker:
         return outcome
 
     async def _call_item[V](
-        self, kind: ItemRpc[V], item: Item, timeout_s: float | None, after: Calls | None = None
+        self, kind: ItemRpc[V], item: Item, timeout_s: float | None, key: str | None = None
     ) -> V:
         """Send one item in its turn, with retries. Concurrent calls share requests.
 
         Args:
-            after: earlier calls on the task's key.
+            key: the ``key`` option of an enqueue, which orders it with the cancels of that key.
         """
         span_s = self._span_s(timeout_s)
         deadline_s = self._timing.monotonic_s() + span_s
@@ -225,21 +225,29 @@ class Invoker:
             send, is_paced = partial(self._send_items, kind), kind.rpc is ENQUEUE
             coalescer = self._coalescers[kind] = Coalescer(send, self._new_id, is_paced=is_paced)
         # An extension that waited behind other calls would lose its lease.
-        keys = () if kind.rpc is EXTEND else ((topic, item.id),)
-        if keys and not self._locks.try_acquire(keys[0]):
-            await self._locks.acquire({*keys}, span_s)
+        ids = () if kind.rpc is EXTEND else ((topic, item.id),)
+        turn = None if key is None else KeyTurn(self._key_order, {(topic, key)})
+        held: tuple[Key, ...] = ()
         try:
-            if after:
-                await wait_for_calls(after, self._remaining_s(deadline_s))
+            if ids and not self._locks.try_acquire(ids[0]):
+                await self._locks.acquire({*ids}, span_s)
+            held = ids
+            if turn and turn.earlier:
+                await turn.wait(self._remaining_s(deadline_s))
             coalescer.admit(topic)
             (outcome,) = await self._retry(kind.rpc, (item,), coalescer.attempt, deadline_s)
         except asyncio.CancelledError:
             # A shared request outlives its callers, and the next call must not overtake it.
-            self._locks.release_after(coalescer.in_flight(topic), keys)
-            keys = ()
+            shared = coalescer.in_flight(topic)
+            self._locks.release_after(shared, held)
+            if turn:
+                shared.add_done_callback(turn.close)
+            held, turn = (), None
             raise
         finally:
-            self._locks.release(keys)
+            self._locks.release(held)
+            if turn:
+                turn.close()
         if isinstance(outcome, DdqError):
             raise outcome from outcome.__cause__
         return outcome
@@ -253,7 +261,7 @@ class Invoker:
         request_id: str | None = None,
         on_result: Callable[[int, ItemResult[V]], None] | None = None,
         ids_may_recur: bool = False,
-        after: Calls | None = None,
+        turn: KeyTurn | None = None,
     ) -> list[ItemResult[V]]:
         """Send any number of items, and return their results in order.
 
@@ -262,7 +270,7 @@ class Invoker:
         Args:
             on_result: gets each item's position and result as soon as that is final.
             ids_may_recur: see split.
-            after: earlier calls on the tasks' keys.
+            turn: orders an enqueue with the cancels of its tasks' keys.
 
         Raises:
             DdqError: no request got a reply with results, and all failed in the same way.
@@ -298,8 +306,8 @@ class Invoker:
 
         topics = split(items, ids_may_recur=ids_may_recur)
         async with self._in_order(keys, deadline_s):
-            if after:
-                await wait_for_calls(after, self._remaining_s(deadline_s))
+            if turn:
+                await turn.wait(self._remaining_s(deadline_s))
             try:
                 await (send(*topics) if len(topics) == 1 else asyncio.gather(*map(send, topics)))
             finally:

@@ -6,10 +6,7 @@ import asyncio
 import logging
 import time
 from datetime import timedelta
-from itertools import chain
-from typing import Protocol
-
-from google.protobuf.message import Message
+from typing import Any, Protocol
 
 from ddq.config import Settings
 from ddq.durations import span_text
@@ -118,9 +115,14 @@ class StoreTime:
             self.observe(int(store_ms), sent_s)
         return store_ms.isdecimal()
 
-    def learn_from_reply(self, reply: Message, sent_s: float) -> None:
+    def learn_from_reply(self, reply: Any, sent_s: float) -> None:
         """Observe the time in a reply's receipt, or in that of its first item that has one."""
-        for item in chain((reply,), getattr(reply, "results", ()), getattr(reply, "tasks", ())):
+        fields = reply.DESCRIPTOR.fields_by_name
+        if "receipt" in fields:
+            items = [reply]
+        else:
+            items = reply.results if "results" in fields else getattr(reply, "tasks", ())
+        for item in items:
             receipt = getattr(item, "receipt", None)
             if receipt is not None and receipt.HasField("store_time"):
                 stamp = receipt.store_time

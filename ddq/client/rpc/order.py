@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Iterable
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
@@ -104,10 +104,6 @@ class TaskLocks:
             self.release(keys)
 
 
-Calls: TypeAlias = set[asyncio.Future[None]]
-"""A future for each call, which is done when the call is."""
-
-
 class KeyOrder:
     """The calls in flight, by topic and task key.
 
@@ -116,58 +112,46 @@ class KeyOrder:
     """
 
     def __init__(self) -> None:
-        self._enqueues: dict[Key, Calls] = {}
-        self._cancels: dict[Key, Calls] = {}
-
-    @contextlib.contextmanager
-    def turn(
-        self,
-        keys: set[Key],
-        *,
-        cancels: bool = False,
-        in_flight: Callable[[], asyncio.Future[Any]] | None = None,
-    ) -> Iterator[Calls]:
-        """Register a call during a block, and yield the earlier calls that it has to wait for.
-
-        Args:
-            in_flight: returns a future of the shared requests, which outlive a cancelled caller.
-        """
-        own, others = (
-            (self._cancels, self._enqueues) if cancels else (self._enqueues, self._cancels)
-        )
-        call: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        for key in keys:
-            own.setdefault(key, set()).add(call)
-
-        def finish(_: object = None) -> None:
-            call.set_result(None)
-            for key in keys:
-                own[key].remove(call)
-                if not own[key]:
-                    del own[key]
-
-        outlasting = None
-        try:
-            yield {earlier for key in keys for earlier in others.get(key, ())}
-        except asyncio.CancelledError:
-            outlasting = in_flight() if in_flight else None
-            raise
-        finally:
-            if outlasting is None:
-                finish()
-            else:
-                outlasting.add_done_callback(finish)
+        self.enqueues: dict[Key, set[asyncio.Future[None]]] = {}
+        self.cancels: dict[Key, set[asyncio.Future[None]]] = {}
 
 
-async def wait_for_calls(calls: Calls, timeout_s: float) -> None:
-    """Wait for the earlier calls on a key.
+class KeyTurn:
+    """One call in a KeyOrder, from its start until ``close``.
 
-    Raises:
-        TransportError: they lasted too long, and the call must not be sent.
+    Attributes:
+        earlier: the calls that it has to wait for.
     """
-    _, pending = await asyncio.wait(calls, timeout=timeout_s)
-    if pending:
-        raise _not_sent("the same key")
+
+    __slots__ = ("_done", "_keys", "_own", "earlier")
+
+    def __init__(self, order: KeyOrder, keys: set[Key], *, cancels: bool = False) -> None:
+        others = order.enqueues if cancels else order.cancels
+        self.earlier = {call for key in keys for call in others.get(key, ())} if others else set()
+        self._keys, self._own = keys, order.cancels if cancels else order.enqueues
+        self._done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        for key in keys:
+            self._own.setdefault(key, set()).add(self._done)
+
+    async def wait(self, timeout_s: float) -> None:
+        """Wait for the earlier calls.
+
+        Raises:
+            TransportError: they lasted too long, and the call must not be sent.
+        """
+        if self.earlier:
+            _, pending = await asyncio.wait(self.earlier, timeout=timeout_s)
+            if pending:
+                raise _not_sent("the same key")
+
+    def close(self, _: object = None) -> None:
+        """Let the later calls go on. This also serves as a future's done callback."""
+        self._done.set_result(None)
+        for key in self._keys:
+            calls = self._own[key]
+            calls.remove(self._done)
+            if not calls:
+                del self._own[key]
 
 
 def _not_sent(name: str) -> DdqError:
