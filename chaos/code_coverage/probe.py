@@ -76,16 +76,16 @@ def _recording(folder: Path) -> Iterator[None]:
 
 
 def _noting_scripts(path: Path) -> contextlib.AbstractContextManager[object]:
-    from ddq.store.pipeline.router import Router  # noqa: PLC0415 - its import is measured too
+    from ddq.store.pipeline.runner import ScriptRunner  # noqa: PLC0415 - its import is measured
 
-    run, seen = Router.route, set[str]()
+    run, seen = ScriptRunner.route, set[str]()
 
-    async def noted(router: Router, script: Any, *args: Any, **options: Any) -> Any:
-        committed = await run(router, script, *args, **options)
+    async def noted(runner: ScriptRunner, script: Any, *args: Any, **options: Any) -> Any:
+        committed = await run(runner, script, *args, **options)
         if script.name not in seen:
             seen.add(script.name)
             with path.open("a") as file:
                 file.write(f"{script.name}\n")
         return committed
 
-    return mock.patch.object(Router, "route", noted)
+    return mock.patch.object(ScriptRunner, "route", noted)

@@ -18,7 +18,7 @@ from chaos.simulation.store.engine import Engine, script_of
 from ddq.errors import DdqError
 from ddq.store.barrier import DurabilityLevel
 from ddq.store.hints import Hint, TopicHint
-from ddq.store.pipeline.router import Router
+from ddq.store.pipeline.runner import Call, ScriptRunner
 from ddq.store.schema.keys import HINTS
 from ddq.store.schema.scripts import default_scripts
 from ddq.task import Durability
@@ -49,11 +49,11 @@ class _Scene:
         master: the node whose confirmations count.
     """
 
-    def __init__(self, stage: Stage, router: Router, mode: Durability) -> None:
+    def __init__(self, stage: Stage, runner: ScriptRunner, mode: Durability) -> None:
         self.stage, self.nodes, self.sentinels = stage, stage.nodes, stage.sentinels
         self.master = self.nodes[0]
         self._begun_s, self._confirmed = math.inf, list[tuple[float, str]]()
-        self._router, self._barrier = router, DurabilityLevel(mode)
+        self._runner, self._barrier = runner, DurabilityLevel(mode)
 
     @property
     def confirmed_s(self) -> float:
@@ -65,8 +65,8 @@ class _Scene:
         """Write once, and note the confirmation."""
         sent_s = _now_s()
         with contextlib.suppress(DdqError):
-            done = await self._router.route(
-                _WRITE, ["drill"], [], sent_s + _TIMEOUT_S, self._barrier
+            done = await self._runner.route(
+                _WRITE, ["drill"], [], Call(sent_s + _TIMEOUT_S), self._barrier
             )
             if sent_s >= self._begun_s:
                 self._confirmed.append((_now_s(), done.reply.decode()))
@@ -201,11 +201,11 @@ def play_event(pair: str, engine: Engine) -> Result:
         addresses = ",".join(f"{ip}:{port}" for ip, port in (n.address for n in stage.nodes))
         nodes = "3" if event is Event.MOVED_ENDPOINT else addresses
         store = stage.open(data_nodes=nodes, store_timeout_ms=round(1_000 * _TIMEOUT_S))
-        scene = _Scene(stage, store.router, Durability[event.durability.upper()])
+        scene = _Scene(stage, store.scripts, Durability[event.durability.upper()])
         store.hints.listen(hints.append)
         stage.start(store.hints.run())
-        stage.start(store.router.topology.run())
-        stage.start(store.router.safety.watch_replicas())
+        stage.start(store.pool.topology.run())
+        stage.start(store.pool.safety.watch_replicas())
         stage.start(scene.keep_writing() if is_busy else scene.write())
         await asyncio.sleep(_HEALTHY_S)
         await _PLAYS[event](scene)

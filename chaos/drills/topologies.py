@@ -27,7 +27,7 @@ def watching(request: Matcher) -> Drill:
     """Return a drill that fails a request of a new topology, which must then know the master."""
 
     async def drill(stage: Stage) -> None:
-        topology = stage.open().router.topology
+        topology = stage.open().pool.topology
         stage.wire.fail(request)
         stage.start(topology.run())
         await stage.wire.retried()
@@ -43,7 +43,7 @@ def asks_role(sent: Words) -> bool:
 
 async def sentinel_events(stage: Stage) -> None:
     """Fail the subscriptions to the Sentinels. The topology must then follow their events."""
-    topology = stage.open().router.topology
+    topology = stage.open().pool.topology
     stage.wire.fail(command("SUBSCRIBE", "+switch-master"))
     stage.start(topology.run())
     await stage.wire.retried()
@@ -70,7 +70,7 @@ async def _fail_over(stage: Stage, node: Valkey, epoch: int) -> None:
 
 async def endpoint(stage: Stage) -> None:
     """Move an endpoint, and fail its check. The topology must report the move."""
-    topology = stage.open().router.topology
+    topology = stage.open().pool.topology
     stage.start(topology.run())
     await asyncio.sleep(_FIRST_ROUND_S)
     stage.wire.fail(command("ROLE"))
@@ -139,7 +139,7 @@ async def replica_check(stage: Stage) -> None:
 
 async def replica_settings(stage: Stage) -> None:
     """Fail a reading of the replicas' settings, and change one. Confirmations must stop."""
-    safety, master = stage.open().router.safety, Node(*stage.nodes[0].address)
+    safety, master = stage.open().pool.safety, Node(*stage.nodes[0].address)
     stage.start(safety.watch_replicas())
     await asyncio.sleep(_FIRST_ROUND_S)
     stage.wire.fail(command("CONFIG"))

@@ -3,27 +3,30 @@
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
+from math import inf
 from unittest import mock
 
 from chaos.mutants.mistakes import Patch
-from ddq.store.barrier import DurabilityLevel
-from ddq.store.pipeline.rollback import Ledger, Ledgers
+from ddq.store.pipeline.rollback import NAME_BYTES, Ledger
+from ddq.store.pipeline.runner import ScriptRunner
 
 FORGET_S = 3.6
 
 
 def _short_memory() -> AbstractContextManager[object]:
-    current = Ledgers.current
+    ledger, since_s = None, -inf
 
-    def renewed(ledgers: Ledgers, level: DurabilityLevel) -> Ledger | None:
-        ledger = current(ledgers, level)
-        if ledger and asyncio.get_running_loop().time() - ledger.since_s > FORGET_S:
-            ledgers._current = None  # noqa: SLF001 - the mutation resets this field
-        return current(ledgers, level)
+    def renewed(_: ScriptRunner) -> Ledger | None:
+        nonlocal ledger, since_s
+        now_s = asyncio.get_running_loop().time()
+        if now_s - since_s > FORGET_S:
+            ledger, since_s = Ledger(secrets.token_hex(NAME_BYTES)), now_s
+        return ledger
 
-    return mock.patch.object(Ledgers, "current", renewed)
+    return mock.patch.object(ScriptRunner, "ledger", property(renewed))
 
 
 OPERATIONS: Mapping[str, tuple[str, frozenset[str], Patch]] = {

@@ -15,7 +15,7 @@ from ddq.scheduler.queue import Kind
 from ddq.scheduler.shard import Shard
 from ddq.store.barrier import DurabilityLevel
 from ddq.store.pipeline import runner
-from ddq.store.pipeline.router import Router
+from ddq.store.pipeline.pool import ConnectionPool
 
 SHARD_REST_S = 14.0
 
@@ -23,17 +23,16 @@ SHARD_REST_S = 14.0
 @contextmanager
 def _server_durability() -> Iterator[None]:
     create, defaults = runner.ScriptRunner.__init__, list[DurabilityLevel]()
-    level = mock.Mock(wraps=DurabilityLevel, of=lambda _settings: defaults[-1])
 
     def noted(
-        self: Any, router: Router, default: DurabilityLevel, *args: Any, **options: Any
+        self: Any, pool: ConnectionPool, default: DurabilityLevel, *args: Any, **options: Any
     ) -> None:
         defaults.append(default)
-        create(self, router, default, *args, **options)
+        create(self, pool, default, *args, **options)
 
     with (
         mock.patch.object(runner.ScriptRunner, "__init__", noted),
-        mock.patch.object(runner, "DurabilityLevel", level),
+        mock.patch.object(runner, "durability_level", side_effect=lambda *_: defaults[-1]),
     ):
         yield
 

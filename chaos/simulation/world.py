@@ -244,7 +244,7 @@ class World:
 
 
 async def _run_loops(store: Store, health: Health, *own: Coroutine[Any, Any, object]) -> None:
-    loops = store.router.topology.run(), store.hints.run(), watch_store(store, health), *own
+    loops = store.pool.topology.run(), store.hints.run(), watch_store(store, health), *own
     async with asyncio.TaskGroup() as group:
         for each in loops:
             group.create_task(each)

@@ -33,7 +33,7 @@ def check(settings: Settings, store: StoreLocation, json: Json = False) -> None:
 
         async with opened_store(store, settings) as (opened, _):
             examination = await examine_store(opened)
-            url, topology = check_options(settings, store), opened.router.topology
+            url, topology = check_options(settings, store), opened.pool.topology
             timeout_s = settings.store_timeout_ms / MS_PER_SECOND
             unprotected = await examine_passwords(url, topology, timeout_s)
             unprotected += await examine_files(topology, timeout_s)

@@ -65,7 +65,7 @@ async def _wait_for_silent_nodes(store: Store, name: str, deadline_s: float) -> 
     loop, has_warned = asyncio.get_running_loop(), False
     while (began_s := loop.time()) < deadline_s:
         try:
-            await store.router.topology.masters(deadline_s)
+            await store.pool.topology.masters(deadline_s)
             return
         except StoreUnreachable:
             if loop.time() < min(began_s + ANSWER_TIMEOUT_S, deadline_s):

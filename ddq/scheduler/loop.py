@@ -26,7 +26,7 @@ from ddq.scheduler.table import ShardTable
 from ddq.scheduler.visit import Visitor
 from ddq.scheduler.worker_gauges import WorkerGauges
 from ddq.store.hints import DueHint, FreeHint, Hint, Reset, TopicHint
-from ddq.store.pipeline.router import SlotMovingError
+from ddq.store.pipeline.pool import SlotMovingError
 from ddq.store.pipeline.runner import Call
 from ddq.store.runtime.open import Store
 from ddq.store.scheduler_api import Leadership
@@ -59,7 +59,7 @@ class Scheduler:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._settings = store.settings
-        self._topology = store.router.topology
+        self._topology = store.pool.topology
         self._table = ShardTable(
             store.topics,
             store.entropy.token(NAME_BYTES),

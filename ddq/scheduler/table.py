@@ -18,7 +18,7 @@ from ddq.errors import DdqError, StoreMalformed
 from ddq.scheduler.shard import NEVER_S, Shard
 from ddq.scheduler.visit import RANK_BYTES
 from ddq.store.pipeline.runner import Call
-from ddq.store.registry.pages import FIRST_PAGE, READ_MAX_COUNT, RegistryVersion
+from ddq.store.registry.directory import FIRST_PAGE, READ_MAX_COUNT, RegistryVersion
 from ddq.store.registry.topics import TopicRegistry
 from ddq.store.schema.keys import ShardId
 from ddq.store.schema.records import printable

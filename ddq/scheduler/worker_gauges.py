@@ -32,7 +32,7 @@ class WorkerGauges:
 
     async def run(self) -> None:
         """Update the gauges at the interval of the sweep, until cancelled."""
-        directory = WorkerDirectory(self._store.router.topology)
+        directory = WorkerDirectory(self._store.pool.topology)
         try:
             while True:
                 try:

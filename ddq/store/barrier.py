@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
+from functools import cache
 from typing import Any, NamedTuple
 
 from ddq.store.hosts import canonical_host
@@ -30,11 +31,16 @@ class DurabilityLevel(NamedTuple):
     @staticmethod
     def of(settings: TopicSettings) -> DurabilityLevel:
         """Return the level for a topic's durability and fsync settings."""
-        mode = settings.durability
-        return DurabilityLevel(mode, settings.fsync and mode is not Durability.FAST)
+        return durability_level(settings.durability, settings.fsync)
 
 
 FAST = DurabilityLevel()
+
+
+@cache
+def durability_level(mode: Durability, fsync: bool) -> DurabilityLevel:
+    """Return the level for these two settings. FAST waits for no disk."""
+    return DurabilityLevel(mode, fsync and mode is not Durability.FAST)
 
 
 def strength(level: DurabilityLevel) -> tuple[int, bool]:

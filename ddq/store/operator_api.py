@@ -8,12 +8,12 @@ from typing import Any
 
 from ddq.config import Settings
 from ddq.errors import DdqError
-from ddq.store.fanout import Args, one_by_one, run_batch
-from ddq.store.pipeline.runner import Call, ScriptReply, Steps, text
-from ddq.store.registry.shard_scripts import ShardScripts, TopicGoneError
-from ddq.store.registry.topics import TopicRegistry
+from ddq.store.pipeline.runner import Call, ScriptReply, ScriptRunner, text
+from ddq.store.pipeline.sending import Args
+from ddq.store.pipeline.steps import Steps
+from ddq.store.registry.topics import TopicGoneError, TopicRegistry
 from ddq.store.schema.errors import refused
-from ddq.store.schema.keys import pack_id
+from ddq.store.schema.keys import pack_id, pack_ids
 from ddq.store.walk import Progress, walk
 from ddq.task import Outcome, Receipt, Topic
 
@@ -31,7 +31,7 @@ class KeyProgress:
 class OperatorApi:
     """The operator API of the store."""
 
-    def __init__(self, topics: TopicRegistry, scripts: ShardScripts, settings: Settings) -> None:
+    def __init__(self, topics: TopicRegistry, scripts: ScriptRunner, settings: Settings) -> None:
         self._topics = topics
         self._scripts = scripts
         self._settings = settings
@@ -46,7 +46,7 @@ class OperatorApi:
 
         Raises:
             WriteOutcomeUnknown: a shard failed after some steps were taken.
-            DdqError: as ShardScripts.run_on_shard.
+            DdqError: as ScriptRunner.run_on_shard.
         """
         steps = Steps(f"the cancel of key {key!r} in topic {topic.name!r}")
         replies: dict[int, ScriptReply] = {}
@@ -71,7 +71,7 @@ class OperatorApi:
 
         Raises:
             WriteOutcomeUnknown: some steps were taken, and none of them moved a task.
-            DdqError: as ShardScripts.run_on_shard.
+            DdqError: as ScriptRunner.run_on_shard.
         """
         steps = Steps(f"the redrive of topic {topic.name!r}")
         return await self._walk(topic, "redrive", steps, call)
@@ -89,7 +89,7 @@ class OperatorApi:
         A shard whose script failed gives that error to its tasks, and to no others.
 
         Raises:
-            DdqError: as ShardScripts.run_on_shard, if no shard answered.
+            DdqError: as ScriptRunner.run_on_shard, if no shard answered.
         """
         return await self._named_dead(topic, "redrive", task_ids, call)
 
@@ -102,21 +102,15 @@ class OperatorApi:
     async def _named_dead(
         self, topic: Topic, script: str, task_ids: Sequence[str], call: Call
     ) -> list[Outcome[int]]:
-        def read(task_id: str, result: Sequence[bytes]) -> int | DdqError:
-            (status,) = result
+        def arguments(ids: Sequence[str], _: Topic) -> Args:
+            return [call.request_id, 0, *pack_ids(ids)]
+
+        def read(task_id: str, row: Sequence[bytes], _: Receipt) -> int | DdqError:
+            (status,) = row
             return 1 if status == b"OK" else refused(topic, task_id, text(status), 0)
 
-        outcomes = await run_batch(
-            self._scripts,
-            topic,
-            script,
-            task_ids,
-            str,
-            lambda _, ids: [pack_id(each) for each in ids],
-            one_by_one(read),
-            call,
-            head=[call.request_id, 0],
-            results_of=lambda body: body[2],
+        outcomes = await self._scripts.run_batch(
+            topic, script, task_ids, arguments, read, call, str
         )
         return _unless_all_failed(outcomes)
 
@@ -138,23 +132,22 @@ class OperatorApi:
     ) -> list[Outcome[int]]:
         """Do delete_dead for each id with its expected revision. For errors, see redrive."""
 
-        def arguments(_: Topic, ids: Sequence[str]) -> Args:
-            args: Args = []
+        def arguments(ids: Sequence[str], _: Topic) -> Args:
+            args: list[str | bytes | int] = []
             for task_id in ids:
                 expected = revisions[task_id]
                 args += [pack_id(task_id), "" if expected is None else expected]
             return args
 
-        def read(task_id: str, result: Sequence[Any]) -> int | DdqError:
-            status, revision = result
+        def read(task_id: str, row: Sequence[Any], _: Receipt) -> int | DdqError:
+            status, revision = row
             if status != b"OK":
                 return refused(topic, task_id, text(status), revision)
             return int(revision)
 
-        outcomes = await run_batch(
-            self._scripts, topic, "delete_dead", [*revisions], str, arguments, one_by_one(read),
-            call, head=[],
-        )  # fmt: skip
+        outcomes = await self._scripts.run_batch(
+            topic, "delete_dead", [*revisions], arguments, read, call, str
+        )
         return _unless_all_failed(outcomes)
 
     async def purge(self, topic: Topic, call: Call, *, while_deleting: bool = False) -> Progress:
@@ -162,7 +155,7 @@ class OperatorApi:
 
         Raises:
             WriteOutcomeUnknown: the cut was drawn on some shards only, or nothing was collected.
-            DdqError: as ShardScripts.run_on_shard.
+            DdqError: as ScriptRunner.run_on_shard.
         """
         steps = Steps(f"the purge of topic {topic.name!r}")
         return await self._walk(topic, "purge", steps, call, while_deleting=while_deleting)
@@ -172,7 +165,7 @@ class OperatorApi:
 
         Raises:
             WriteOutcomeUnknown: the deletion has begun; it continues when it is called again.
-            DdqError: as ShardScripts.run_on_shard.
+            DdqError: as ScriptRunner.run_on_shard.
         """
         steps = Steps(f"the deletion of topic {topic.name!r}")
         topic = await steps.take(self._topics.mark_deleting(topic, call))

@@ -14,9 +14,8 @@ from typing import Any, NamedTuple
 
 from ddq.config import LIMITS
 from ddq.errors import DdqError, FieldViolation, InvalidArgument, StoreMalformed
-from ddq.store.fanout import rows
-from ddq.store.pipeline.runner import Call, ScriptReply, text
-from ddq.store.registry.shard_scripts import Args, ShardScripts
+from ddq.store.pipeline.runner import Call, ScriptReply, ScriptRunner, rows, text
+from ddq.store.pipeline.sending import Args
 from ddq.store.schema.keys import pack_id, shard_of, unpack_id
 from ddq.store.schema.records import unpack_task
 from ddq.store.schema.types import ENVELOPE_BYTES, Cursor, Order
@@ -30,7 +29,7 @@ _BEFORE_ALL_IDS, _AFTER_ALL_IDS = b"", b"\xff"
 
 
 async def list_page(
-    scripts: ShardScripts,
+    scripts: ScriptRunner,
     topic: Topic,
     state: TaskState | None,
     *,
@@ -98,7 +97,7 @@ class _Merge:
     could load 64 MiB for a page of 3 MiB.
     """
 
-    scripts: ShardScripts
+    scripts: ScriptRunner
     topic: Topic
     state: TaskState | None
     key: str
@@ -235,7 +234,7 @@ def _unpacked(
 
 
 async def tasks_by_id(
-    scripts: ShardScripts, topic: Topic, ids: Sequence[str], *, full: bool, call: Call
+    scripts: ScriptRunner, topic: Topic, ids: Sequence[str], *, full: bool, call: Call
 ) -> tuple[list[Task], list[str]]:
     """Return the tasks with these ids that fit a response, and the ids that were not read.
 
@@ -308,7 +307,7 @@ class History:
 
 
 async def task_history(
-    scripts: ShardScripts, topic: Topic, task_id: str, *, limit: int, before: str, call: Call
+    scripts: ScriptRunner, topic: Topic, task_id: str, *, limit: int, before: str, call: Call
 ) -> History:
     """Return one page of the transitions of a task.
 
@@ -318,7 +317,7 @@ async def task_history(
         before: where the previous page ended, a POSITION; empty: begin with the latest entry.
 
     Raises:
-        DdqError: as ShardScripts.run_on_shard.
+        DdqError: as ScriptRunner.run_on_shard.
     """
     found: list[Transition] = []
     shard = shard_of(task_id, topic.shards)

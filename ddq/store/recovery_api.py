@@ -5,8 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from ddq.entropy import Clock
-from ddq.store.pipeline.runner import Call
-from ddq.store.registry.shard_scripts import ShardScripts
+from ddq.store.pipeline.runner import Call, ScriptRunner
 from ddq.store.registry.topics import TopicRegistry
 from ddq.store.schema.keys import ShardId
 from ddq.task import Topic
@@ -28,7 +27,7 @@ class RecoveryApi:
         clock: the operator's; a recovery is numbered by it.
     """
 
-    def __init__(self, topics: TopicRegistry, scripts: ShardScripts, clock: Clock) -> None:
+    def __init__(self, topics: TopicRegistry, scripts: ScriptRunner, clock: Clock) -> None:
         self._topics = topics
         self._scripts = scripts
         self._clock = clock

@@ -7,8 +7,7 @@ from typing import Any
 
 from ddq.config import MS_PER_SECOND, Settings
 from ddq.entropy import Entropy
-from ddq.store.pipeline.runner import Call, text
-from ddq.store.registry.shard_scripts import ShardScripts
+from ddq.store.pipeline.runner import Call, ScriptRunner, text
 from ddq.store.schema.keys import ShardId
 from ddq.store.schema.records import printable
 from ddq.task import FullKey, Receipt, Topic
@@ -124,7 +123,7 @@ class Moved:
 class SchedulerApi:
     """Runs the scheduler's scripts. Each method is one atomic script call on one shard."""
 
-    def __init__(self, scripts: ShardScripts, entropy: Entropy, settings: Settings) -> None:
+    def __init__(self, scripts: ScriptRunner, entropy: Entropy, settings: Settings) -> None:
         self._scripts = scripts
         self._entropy = entropy
         self._settings = settings

@@ -8,7 +8,8 @@ from dataclasses import dataclass
 
 from ddq.config import Settings
 from ddq.errors import DdqError
-from ddq.store.pipeline.runner import Call, Steps
+from ddq.store.pipeline.runner import Call
+from ddq.store.pipeline.steps import Steps
 
 WORKING_MAX_COUNT = 4
 """Shards that work at once. Their scripts queue up in the store ahead of those of other topics."""

@@ -9,9 +9,8 @@ has values without a limit: ids and workers are in none, and of topics at most
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field, fields
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, get_type_hints
+from typing import Any, ParamSpec, TypeVar, get_type_hints
 
 from prometheus_client import (
     CollectorRegistry,
@@ -22,7 +21,7 @@ from prometheus_client import (
 )
 
 from ddq import __version__
-from ddq.errors import DdqError, all_errors
+from ddq.errors import all_errors
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -494,32 +493,3 @@ SEVERAL = {
 def null_metrics() -> Metrics:
     """Return shared metrics that are never read; creating them is expensive."""
     return Metrics()
-
-
-class Metered(Protocol):
-    """An object whose store requests are counted."""
-
-    metrics: Metrics
-    running_count: int
-
-
-S = TypeVar("S", bound=Metered)
-
-
-def counted_store_request(
-    method: Callable[Concatenate[S, P], Coroutine[Any, Any, R]],
-) -> Callable[Concatenate[S, P], Coroutine[Any, Any, R]]:
-    """Count the calls of a method that runs a script."""
-
-    @functools.wraps(method)
-    async def counted(self: S, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        self.running_count += 1
-        try:
-            return await method(self, *args, **kwargs)
-        except DdqError as error:
-            self.metrics.store_errors.labels(error.reason).inc()
-            raise
-        finally:
-            self.running_count -= 1
-
-    return counted

@@ -179,8 +179,8 @@ async def idle_topics(name: str, size: Size) -> Row:
             await create(store, f"idle{number:05}")
 
     async def disturb(served: Served) -> None:
-        node = await served.store.router.topology.node_of(TOPICS, float("inf"))
-        connection = served.store.router.topology.connect(node)
+        node = await served.store.pool.topology.node_of(TOPICS, float("inf"))
+        connection = served.store.pool.topology.connect(node)
         await connection.send([("CLIENT", "KILL", "TYPE", "pubsub")], 5)
         await connection.close()
         for number in range(20):
@@ -199,8 +199,8 @@ async def idle_topics(name: str, size: Size) -> Row:
 
 async def settled(store: Store, looks: int) -> None:
     """Until the store has been asked so often, and is asked little any more."""
-    node = await store.router.topology.node_of(TOPICS, float("inf"))
-    connection = store.router.topology.connect(node)
+    node = await store.pool.topology.node_of(TOPICS, float("inf"))
+    connection = store.pool.topology.connect(node)
     try:
         before = 0
         async with asyncio.timeout(120):

@@ -114,8 +114,8 @@ async def read_journal(store: Store, since_ms: int) -> list[dict[str, str]]:
     """What happened to the probes' topic since then, oldest first."""
     key = ShardId(PROBE, 0).key("journal")
     deadline_s = asyncio.get_running_loop().time() + 10
-    node = await store.router.topology.node_of(key, deadline_s)
-    connection = store.router.topology.connect(node)
+    node = await store.pool.topology.node_of(key, deadline_s)
+    connection = store.pool.topology.connect(node)
     try:
         entries: list[Any] = []
         page: list[Any] = []

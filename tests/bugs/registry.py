@@ -20,7 +20,6 @@ from ddq.scheduler import Scheduler
 from ddq.server.delivery.notifier import ReadyNotifier
 from ddq.store.jobstore import JobStore
 from ddq.store.pipeline.every_node_sender import EveryNodeSender
-from ddq.store.pipeline.rollback import Ledgers
 from ddq.store.pipeline.runner import Call, ScriptRunner
 from ddq.store.schema.keys import ShardId
 from ddq.store.schema.types import Removed
@@ -295,7 +294,7 @@ def _without_barrier(*scripts: str) -> Callable[[], AbstractContextManager[None]
 @contextmanager
 def _no_ledger() -> Iterator[None]:
     """No process reports to the store what was acknowledged to it."""
-    with mock.patch.object(Ledgers, "current", return_value=None):
+    with mock.patch.object(ScriptRunner, "ledger", property(lambda _: None)):
         yield
 
 

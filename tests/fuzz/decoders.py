@@ -60,7 +60,7 @@ def _services() -> dict[str, Any]:
         directory=_Unreachable(),
         scheduler=_Unreachable(),
         operator=_Unreachable(),
-        router=_Unreachable(topology=_Unreachable()),
+        pool=_Unreachable(topology=_Unreachable()),
         hints=_Unreachable(),
     )
     notifier: Any = _Unreachable(listen=lambda _: None, hints=_Unreachable(listen=lambda _: None))

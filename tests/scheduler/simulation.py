@@ -19,9 +19,9 @@ from ddq.config import MS_PER_SECOND, Settings
 from ddq.errors import StoreUnreachable, TopicNotFound
 from ddq.scheduler import Scheduler
 from ddq.store.hints import DueHint, Hint, Reset, TopicHint
-from ddq.store.pipeline.router import MIGRATION_PAUSE_S, SlotMovingError
+from ddq.store.pipeline.pool import MIGRATION_PAUSE_S, SlotMovingError
 from ddq.store.pipeline.runner import Call
-from ddq.store.registry.pages import FIRST_PAGE, READ_MAX_COUNT, RegistryPage, RegistryVersion
+from ddq.store.registry.directory import FIRST_PAGE, READ_MAX_COUNT, RegistryPage, RegistryVersion
 from ddq.store.scheduler_api import Acquired, Leadership, Moved, NextWakeUp, Survey
 from ddq.store.schema.keys import ShardId
 from ddq.task import Durability, Receipt, Topic, TopicSettings
@@ -74,7 +74,7 @@ class SimulatedStore:
         self.settings = Settings(**settings)
         self.metrics = null_metrics()
         self.entropy = SimpleNamespace(token=bytes)
-        self.router = SimpleNamespace(topology=self)
+        self.pool = SimpleNamespace(topology=self)
         self.topics = self
         self.directory = self
         self.scheduler_api = self
@@ -129,7 +129,7 @@ class SimulatedStore:
 
     @asynccontextmanager
     async def _shard_script(self, its: SimulatedShard, call: Call) -> AsyncIterator[None]:
-        """A script of one shard, which waits for the shard's slot as the Router does."""
+        """A script of one shard, which waits for the shard's slot as the ConnectionPool does."""
         while its.moving:
             if not call.waits_for_slot:
                 raise SlotMovingError("the slot is being moved")

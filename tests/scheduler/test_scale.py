@@ -10,7 +10,7 @@ import pytest
 from ddq.scheduler.queue import STEP_MAX_COUNT, Kind, VisitQueue
 from ddq.scheduler.shard import Shard
 from ddq.store.hints import DueHint, Reset
-from ddq.store.registry.pages import READ_MAX_COUNT
+from ddq.store.registry.directory import READ_MAX_COUNT
 from ddq.store.schema.keys import ShardId
 from tests.scheduler.simulation import Simulation, simulation
 

@@ -18,8 +18,7 @@ import redis
 
 from ddq.config import Settings
 from ddq.errors import DdqError
-from ddq.store.fanout import rows
-from ddq.store.pipeline.runner import Call
+from ddq.store.pipeline.runner import Call, rows
 from ddq.store.runtime.open import Store, open_store
 from ddq.store.scheduler_api import Leadership
 from ddq.store.schema import types as job_values
@@ -469,7 +468,7 @@ async def _redrive(
     reply = await real.store.scripts.run_on_shard(
         real.topic, 0, script, [call.request_id, op.limit, *map(pack_id, op.ids)], call
     )
-    redriven, done, results = reply.body[0]
+    (redriven, done), results = reply.body
     statuses = tuple(status.decode() for (status,) in rows(results))
     return ((redriven, done, statuses),), reply.store_ms
 
@@ -499,7 +498,7 @@ async def _purge(real: RealShard, items: Sequence[ops.Purge], call: Call) -> Han
 
 async def _configure(real: RealShard, items: Sequence[ops.Configure], call: Call) -> Handled:
     (op,) = items
-    reply = await real.store.topics._runner.run_checked(
+    reply = await real.store.scripts.run_checked(
         real.topic,
         real.id,
         "configure",

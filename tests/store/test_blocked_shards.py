@@ -26,7 +26,7 @@ async def wide(queue: Queue) -> Queue:
 
 def block(wide: Queue, monkeypatch: pytest.MonkeyPatch, blocked: int) -> list[Any]:
     """A shard whose scripts are refused from now on; returns the calls that asked it."""
-    runner = wide.store.topics._runner
+    runner = wide.store.scripts
     run = runner.run_checked
     asked: list[Any] = []
 

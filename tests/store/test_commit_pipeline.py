@@ -19,8 +19,7 @@ from ddq.store.barrier import DataNodes
 from ddq.store.connection import Command, NotSentError, Reply, ReplyLostError
 from ddq.store.pipeline.every_node_sender import EveryNodeSender
 from ddq.store.pipeline.group_commit import PIPELINE_MAX_COUNT, ConnectionRetiredError, GroupCommit
-from ddq.store.pipeline.pending import Committed
-from ddq.store.pipeline.sending import Sender
+from ddq.store.pipeline.sending import Committed, Sender
 from ddq.store.schema.errors import NotHereError
 from ddq.store.schema.scripts import default_scripts
 from ddq.store.topology import Node

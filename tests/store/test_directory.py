@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from ddq.errors import StoreMalformed
-from ddq.store.registry.pages import FIRST_PAGE, READ_MAX_COUNT
+from ddq.store.registry.directory import FIRST_PAGE, READ_MAX_COUNT
 from ddq.store.registry.topics import TopicRegistry
 from ddq.store.schema.keys import TOPICS
 from ddq.task import TopicSettings
@@ -36,8 +36,8 @@ async def make(work: ControlledStore, name: str) -> None:
 
 def registry_calls(work: ControlledStore) -> list[str]:
     """The actions that the table of topics was asked for since the last time."""
-    sources = {work.store.topics._runner._scripts["registry"].sha1}
-    sources.add(work.store.topics._runner._scripts["registry"].source)
+    sources = {work.store.scripts._scripts["registry"].sha1}
+    sources.add(work.store.scripts._scripts["registry"].source)
     actions = [
         str(command[5]) for command in work.connection.commands if str(command[1]) in sources
     ]

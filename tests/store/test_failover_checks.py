@@ -260,7 +260,7 @@ async def test_a_ready_server_accepts_quorum_again_only_after_a_visitor_has_left
     master, replica = await start(), await start()
     async with watched(master.url, monkeypatch, data_nodes="1", durability="fast") as server:
         monkeypatch.setattr("ddq.store.runtime.health.SETTINGS_INTERVAL_S", 3_600)
-        guard = server.store.router.single_node
+        guard = server.store.pool.single_node
         await attach(replica, master)
         await examine_store(server.store)
         assert "a replica is attached" in guard.rejection

@@ -16,7 +16,7 @@ from ddq.config import Settings, StartupError
 from ddq.diagnosis.late_causes import explain
 from ddq.errors import DdqError, StoreUnreachable, WriteOutcomeUnknown
 from ddq.server import ServerOptions, run_server
-from ddq.store.pipeline.router import Router
+from ddq.store.pipeline.runner import ScriptRunner
 from ddq.store.schema.keys import ROOTS, TOPICS_CONFIRMED
 from ddq.store.schema.records import FORMAT
 from ddq.store.schema.types import Cursor, Settlement
@@ -75,16 +75,16 @@ def hold_steps(monkeypatch):
     """Return a function that has a coroutine function run before each step but a shard's first."""
 
     def install(before_step):
-        route, begun = Router.route, set()
+        route, begun = ScriptRunner.route, set()
 
-        async def held(router, script, keys, *arguments, **options):
+        async def held(runner, script, keys, *arguments, **options):
             if script.name == "migrate" and keys[0] in begun:
                 await before_step()
             elif script.name == "migrate":
                 begun.add(keys[0])
-            return await route(router, script, keys, *arguments, **options)
+            return await route(runner, script, keys, *arguments, **options)
 
-        monkeypatch.setattr(Router, "route", held)
+        monkeypatch.setattr(ScriptRunner, "route", held)
 
     return install
 

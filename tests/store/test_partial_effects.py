@@ -98,7 +98,7 @@ class Refusals:
 
 def refuse(queue: Queue, monkeypatch: pytest.MonkeyPatch, at: int) -> Refusals:
     """From now on the script number ``at`` of this process is refused."""
-    runner = queue.store.topics._runner
+    runner = queue.store.scripts
     run, run_registry = runner.run_checked, runner.run_registry
     refusals = Refusals(at)
 
@@ -201,7 +201,7 @@ async def test_a_batch_whose_topic_was_deleted_on_one_shard_repeats_only_those_t
 ) -> None:
     """The others would get the reply that another client had made them."""
     queue = await prepared(open_store_here)
-    runner = queue.store.topics._runner
+    runner = queue.store.scripts
     run = runner.run_checked
     refused: list[int] = []
 
@@ -223,7 +223,7 @@ async def test_a_batch_whose_topic_goes_answers_for_the_tasks_that_were_made_bef
 ) -> None:
     """An error of the whole would say of them too that they had no effect."""
     queue = await prepared(open_store_here)
-    runner = queue.store.topics._runner
+    runner = queue.store.scripts
     run = runner.run_checked
 
     others = asyncio.Semaphore(0)

@@ -12,7 +12,7 @@ import pytest
 
 from ddq.cli import main
 from ddq.errors import StoreUnreachable
-from ddq.store.pipeline.router import Router
+from ddq.store.pipeline.runner import ScriptRunner
 from ddq.store.runtime.backup.archive import MANIFEST
 from ddq.store.runtime.backup.commands import PERMISSIONS
 from ddq.store.runtime.backup.entries import encode
@@ -254,15 +254,15 @@ async def test_an_interrupted_restore_serves_no_partial_topic(
         await queue.add(name)
     await ddq("backup")
     flush(queue)
-    run = Router.route
+    run = ScriptRunner.route
 
-    async def failing(router, script, keys, *arguments, **options):
+    async def failing(runner, script, keys, *arguments, **options):
         if script.name == "restore" and keys[0].endswith("{jobs:1}"):
             raise StoreUnreachable("the link broke")
-        return await run(router, script, keys, *arguments, **options)
+        return await run(runner, script, keys, *arguments, **options)
 
     with monkeypatch.context() as patch:
-        patch.setattr(Router, "route", failing)
+        patch.setattr(ScriptRunner, "route", failing)
         assert "again to resume" in (await ddq("restore")).said
     assert not queue.server.sync.keys("ddq:restoring:*")
     first, queue = Queue(open_store_here(), "first"), Queue(open_store_here())

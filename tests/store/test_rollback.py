@@ -72,7 +72,7 @@ async def test_a_call_that_was_queued_before_the_lost_write_detects_the_loss(que
     """Otherwise that call raises the store's counter over the gap, and hides the loss for good."""
     await queue.add("kept")
     roll_back = snapshot(queue)
-    route, is_queued, may_send = queue.store.router.route, asyncio.Event(), asyncio.Event()
+    route, is_queued, may_send = queue.store.scripts.route, asyncio.Event(), asyncio.Event()
 
     async def hold_the_first_call(*arguments, **options):
         if not is_queued.is_set():
@@ -80,7 +80,7 @@ async def test_a_call_that_was_queued_before_the_lost_write_detects_the_loss(que
             await may_send.wait()
         return await route(*arguments, **options)
 
-    monkeypatch.setattr(queue.store.router, "route", hold_the_first_call)
+    monkeypatch.setattr(queue.store.scripts, "route", hold_the_first_call)
     queued = asyncio.create_task(queue.add("queued"))
     await is_queued.wait()
     await queue.add("lost")
@@ -235,7 +235,7 @@ async def test_an_interrupted_run_resumes_and_each_shard_has_its_own_deadline(
 
 def test_a_full_ledger_forgets_its_oldest_scopes(monkeypatch):
     monkeypatch.setattr(rollback, "SCOPES_MAX_COUNT", 4)
-    ledger = rollback.Ledger("name", 0, 0)
+    ledger = rollback.Ledger("name")
     for number in range(5):
         ledger.confirm(bytes([number]), 1, 0, store_ms=number)
     assert list(ledger.confirmed) == [b"\x02", b"\x03", b"\x04"]

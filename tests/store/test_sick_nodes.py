@@ -24,7 +24,7 @@ PROGRAM = next(iter(PROGRAMS))
 
 async def until_shown(store, address, cause, value=1):
     async def is_shown():
-        status = await store_status(store.router, asyncio.get_running_loop().time() + 10, limit=9)
+        status = await store_status(store.pool, asyncio.get_running_loop().time() + 10, limit=9)
         sick = decode.store_status(encode.store_status(status)).sick_nodes
         labels = {"node": address, "cause": cause}
         metric = store.metrics.registry.get_sample_value("ddq_store_node_sick", labels)
@@ -70,7 +70,7 @@ async def test_a_disk_error_is_not_blamed_on_the_network(cluster, monkeypatch): 
 
         async def seems_down():
             deadline_s = asyncio.get_running_loop().time() + PATIENCE_S
-            views = await server.store.router.topology.sentinel_settings(deadline_s)
+            views = await server.store.pool.topology.sentinel_settings(deadline_s)
             return all(view.replicas_down for view in views)
 
         await eventually(seems_down, PATIENCE_S, "the Sentinels see the node", poll_s=0.1)

@@ -748,7 +748,7 @@ async def install(queue: Queue, uid: bytes, *, size: int = 0) -> bytes:
     staged = StagedShard(queue.shard, keys, dict.fromkeys(ROOTS, size))
     arguments = staged.installation(uid, 1, discard_leftovers=False)
     script = load_scripts()["restore"]
-    return (await queue.store.router.route(script, *arguments, call().deadline_s)).reply[0]
+    return (await queue.store.scripts.route(script, *arguments, call())).reply[0]
 
 
 @reaches("restore", "OK")
@@ -859,9 +859,7 @@ async def test_a_refusal_of_a_shard_that_is_not_there_writes_and_does_not_make_i
     absent = replace(await queue.topic(), name="absent", uid=b"of another topic")
     writes = queue.server.writes_count()
     with pytest.raises(TopicStaleError):
-        await queue.store.scripts._runner.run_checked(
-            absent, ShardId("absent", 0), "survey", [], call()
-        )
+        await queue.store.scripts.run_checked(absent, ShardId("absent", 0), "survey", [], call())
     assert queue.server.writes_count() > writes
     assert queue.server.read("KEYS", "*absent*") == []
 

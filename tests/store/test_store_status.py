@@ -10,7 +10,7 @@ from unittest import mock
 from ddq.errors import StoreUnreachable
 from ddq.store.barrier import FAST, DataNodes, DurabilityLevel
 from ddq.store.connection import NotSentError
-from ddq.store.pipeline.router import Router
+from ddq.store.pipeline.pool import ConnectionPool
 from ddq.store.runtime.status import store_status
 from ddq.store.topology import Node, Replica
 from ddq.task import Durability
@@ -45,7 +45,7 @@ class FakeTopology:
         )
 
 
-def router(*nodes: Node) -> Router:
+def pool(*nodes: Node) -> ConnectionPool:
     connections = {
         (B, QUORUM): SimpleNamespace(
             unconfirmed_count=3, sender=SimpleNamespace(unconfirmed_because="a replica has left")
@@ -60,10 +60,10 @@ def router(*nodes: Node) -> Router:
     fake: Any = SimpleNamespace(
         topology=FakeTopology(*nodes),
         nodes=DataNodes(2),
-        connections=lambda: connections,
+        connections=connections,
         safety=SimpleNamespace(rejection=lambda node: "unsafe" if node == A else ""),
     )
-    return cast(Router, fake)
+    return cast(ConnectionPool, fake)
 
 
 def deadline_s() -> float:
@@ -71,7 +71,7 @@ def deadline_s() -> float:
 
 
 async def test_masters_replicas_and_connections() -> None:
-    found = await store_status(router(A, B), deadline_s(), limit=9)
+    found = await store_status(pool(A, B), deadline_s(), limit=9)
     assert (found.topology, found.data_nodes_count, found.error) == ("cluster", 2, "")
     assert [(each.node, each.error) for each in found.masters] == [(A, ""), (B, "b is away")]
     assert [len(each.replicas) for each in found.masters] == [1, 0]
@@ -88,13 +88,13 @@ async def test_masters_replicas_and_connections() -> None:
 
 
 async def test_a_store_that_is_away_still_has_a_status() -> None:
-    found = await store_status(router(), deadline_s(), limit=9)
+    found = await store_status(pool(), deadline_s(), limit=9)
     assert (found.masters, found.error) == ((), "no node answers")
     assert len(found.connections) == 3
 
 
 async def test_masters_come_in_pages() -> None:
-    first = await store_status(router(C, A), deadline_s(), limit=1)
+    first = await store_status(pool(C, A), deadline_s(), limit=1)
     assert ([each.node for each in first.masters], first.more) == ([A], True)
-    second = await store_status(router(C, A), deadline_s(), limit=1, after=str(A))
+    second = await store_status(pool(C, A), deadline_s(), limit=1, after=str(A))
     assert ([each.node for each in second.masters], second.more) == ([C], False)

@@ -28,6 +28,7 @@ class Runner:
         self._record = b"u" * 24 + pack_document(topic)
         self._all_s = all_s
         self.confirmed = []
+        self.pool = self
 
     def needs_every_node(self, level):
         return level.mode is Durability.ALL

@@ -182,7 +182,7 @@ async def test_a_shard_that_an_update_did_not_reach_is_configured_on_first_use(
     topic = await queue.topic()
     changed = replace(topic, settings=replace(topic.settings, max_tasks=1))
     call_ = call()
-    await queue.store.topics._runner.run_registry(
+    await queue.store.scripts.run_registry(
         ["update", topic.name, "", topic.revision, pack_document(changed)], call_
     )
     assert queue.server.sync.hget(queue.key("control"), "max_tasks") == b"0"
@@ -202,7 +202,7 @@ async def test_settings_never_go_back(queue: Queue) -> None:
 async def test_settings_that_keep_changing_are_said_to(queue: Queue) -> None:
     await queue.add("a")
     topic = await queue.topic()
-    runner = queue.store.topics._runner
+    runner = queue.store.scripts
     inner = runner.run_checked
     bumps = 0
 

@@ -8,7 +8,8 @@ import pytest
 
 from ddq.config import Settings
 from ddq.errors import WriteOutcomeUnknown
-from ddq.store.pipeline.runner import Call, Steps
+from ddq.store.pipeline.runner import Call
+from ddq.store.pipeline.steps import Steps
 from ddq.store.walk import walk
 from tests.stateful.virtual import run_virtually
 

@@ -362,7 +362,7 @@ class Queue:
 
     def forget_confirmed(self) -> None:
         """Forgets the confirmed writes, as a process does that has just started."""
-        self.store.topics._runner._ledgers._current = None
+        vars(self.store.scripts).pop("ledger", None)
 
     # Operating -----------------------------------------------------------------------------
 

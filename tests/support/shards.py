@@ -23,7 +23,7 @@ from ddq.server.delivery.notifier import ReadyNotifier
 from ddq.server.services.queue import QueueService
 from ddq.server.transport.handler import CallFactory
 from ddq.store.hints import ReadyHint
-from ddq.store.pipeline.router import SlotMovingError
+from ddq.store.pipeline.pool import SlotMovingError
 from ddq.store.pipeline.runner import Call
 from ddq.store.schema.keys import ShardId
 from ddq.store.schema.types import Leased, Offer, Retrieved
@@ -77,7 +77,7 @@ class FakeShard:
     notes: dict[str, tuple[bytes, int]] = field(default_factory=dict)
 
     async def wait_as_its_mode_says(self, call: Call) -> None:
-        """Returns if the shard answers, else raises as the store's router does."""
+        """Returns if the shard answers, else raises as the store's runner does."""
         if self.error is not None and self.errors_left_count != 0:
             if self.errors_left_count is not None:
                 self.errors_left_count -= 1
@@ -147,7 +147,7 @@ class FakeShards:
                 get_with_attempt=self._get,
             ),
             clock=None,
-            router=SimpleNamespace(topology=SimpleNamespace(known_node=self._known_node)),
+            pool=SimpleNamespace(topology=SimpleNamespace(known_node=self._known_node)),
             settings=Settings(),
             entropy=SystemEntropy(),
         )

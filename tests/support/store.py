@@ -42,7 +42,7 @@ WRITE = replace(
     source=_WRITE_LUA,
     sha1=hashlib.sha1(_WRITE_LUA.encode(), usedforsecurity=False).hexdigest(),
 )
-"""A script for Router.route that only writes its one key."""
+"""A script for ScriptRunner.route that only writes its one key."""
 START_MS = 1_800_000_000_000
 
 

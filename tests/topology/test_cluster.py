@@ -18,8 +18,10 @@ from ddq.store import hints
 from ddq.store.barrier import DataNodes
 from ddq.store.connection import NotSentError
 from ddq.store.hints import Hint, HintFeed, Reset, TopicHint
-from ddq.store.pipeline.router import Router, SlotMovingError
+from ddq.store.pipeline.pool import SlotMovingError
+from ddq.store.pipeline.runner import Call
 from ddq.store.runtime.checks import examine
+from ddq.store.runtime.open import open_store
 from ddq.store.schema.keys import TOPICS, ShardId
 from ddq.store.schema.scripts import default_scripts
 from ddq.store.topology import (
@@ -32,7 +34,6 @@ from ddq.store.topology import (
     parse_store_url,
     refresh,
 )
-from ddq.telemetry.metrics import null_metrics
 from tests.support.fake_redis import FakeClusterNode, FakeMap, ReplyError, hosts, running, until
 from tests.support.forwarder import forwarding
 
@@ -471,12 +472,12 @@ async def test_a_script_finds_the_heir_of_a_master_that_is_cut_off(
     scene.fail_over()
     scene.low.role = "master"
     scripts = default_scripts()
-    router = Router(scene.topology, Settings(), DataNodes(), null_metrics())
+    store = open_store(scene.topology, Settings())
     deadline_s = asyncio.get_running_loop().time() + 20
     keys = ShardId("blue", 0).keys
 
     async def run() -> None:
-        await router.route(scripts["get"], keys, [], deadline_s, waits_for_slot=waits)
+        await store.scripts.route(scripts["get"], keys, [], Call(deadline_s, waits_for_slot=waits))
 
     if not waits:
         with pytest.raises(StoreUnreachable, match="The cluster is down") as caught:
@@ -484,7 +485,7 @@ async def test_a_script_finds_the_heir_of_a_master_that_is_cut_off(
         assert not isinstance(caught.value, SlotMovingError), "a scheduler would ask without pause"
     await run()
     assert scene.replica.commands[-1][0] == "EVALSHA"
-    await router.close()
+    await store.close()
 
 
 GOOD = {

@@ -10,6 +10,7 @@ import pytest
 from ddq.config import Settings
 from ddq.store.barrier import FAST, DurabilityLevel
 from ddq.store.hints import Reset
+from ddq.store.pipeline.runner import Call
 from ddq.store.runtime.open import open_store
 from ddq.store.topology import Node, open_topology, parse_store_url, single
 from ddq.task import Durability
@@ -42,7 +43,9 @@ async def behind_endpoint(old, new):
         async def write(barrier):
             deadline_s = asyncio.get_running_loop().time() + 30
             script = WRITE
-            return (await store.router.route(script, ["ddq:a"], [], deadline_s, barrier)).reply
+            return (
+                await store.scripts.route(script, ["ddq:a"], [], Call(deadline_s), barrier)
+            ).reply
 
         async def move():
             """Return once the address has been checked again."""

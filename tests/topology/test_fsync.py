@@ -11,6 +11,7 @@ from chaos.clusters.resp import as_info
 from ddq.config import Settings
 from ddq.errors import WriteOutcomeUnknown
 from ddq.store.barrier import DurabilityLevel
+from ddq.store.pipeline.runner import Call
 from ddq.store.pipeline.safety import SafeConnection
 from ddq.store.pipeline.sending import wait_commands
 from ddq.store.runtime.open import open_store
@@ -39,14 +40,16 @@ async def opened(cluster):
     topology = open_topology(parse_store_url(cluster.store_url))
     store = open_store(topology, Settings(data_nodes=cluster.data_nodes))
     try:
-        yield store.router
+        yield store
     finally:
         await store.close()
 
 
-async def write(router, timeout_s):
+async def write(store, timeout_s):
     deadline_s = asyncio.get_running_loop().time() + timeout_s
-    await router.route(WRITE, ["ddq:a"], [], deadline_s, DurabilityLevel(Durability.QUORUM))
+    await store.scripts.route(
+        WRITE, ["ddq:a"], [], Call(deadline_s), DurabilityLevel(Durability.QUORUM)
+    )
 
 
 async def stamp(cluster):
@@ -94,10 +97,10 @@ async def survives_a_power_loss(cluster, node):
 @with_and_without_terms
 async def test_a_fresh_replica_counts_once_its_disk_has_the_write(cluster, has_terms):
     fresh = await need_a_fresh_replica(cluster, has_terms)
-    async with opened(cluster) as router:
-        held = asyncio.create_task(write(router, 60))
+    async with opened(cluster) as store:
+        held = asyncio.create_task(write(store, 60))
         await cluster.until(lambda: cluster.command(fresh, "EXISTS", "ddq:a"), 30.0, "no write")
-        assert router.has_terms == has_terms
+        assert store.pool.has_terms == has_terms
         assert not (await asyncio.wait([held], timeout=0.5))[0]
         # Begin the rewrite again, at full speed.
         await cluster.command(fresh, "CONFIG", "SET", "rdb-key-save-delay", "0", "appendonly", "no")
@@ -111,10 +114,10 @@ async def test_a_write_that_a_power_loss_takes_from_a_fresh_replica_was_not_conf
     cluster, has_terms
 ):
     fresh = await need_a_fresh_replica(cluster, has_terms)
-    async with opened(cluster) as router:
-        await router.topology.masters(asyncio.get_running_loop().time() + 30)
+    async with opened(cluster) as store:
+        await store.pool.topology.masters(asyncio.get_running_loop().time() + 30)
         with pytest.raises(WriteOutcomeUnknown):
-            await write(router, 2)
+            await write(store, 2)
     assert await cluster.command(fresh, "EXISTS", "ddq:a")
     assert not await survives_a_power_loss(cluster, fresh)
 
@@ -128,17 +131,17 @@ async def test_wait_alone_would_confirm_that_write(cluster, has_terms, monkeypat
 
     monkeypatch.setattr(SafeConnection, "open", without_waitaof)
     fresh = await need_a_fresh_replica(cluster, has_terms)
-    async with opened(cluster) as router:
-        await write(router, 30)
+    async with opened(cluster) as store:
+        await write(store, 30)
     assert not await survives_a_power_loss(cluster, fresh)
 
 
 async def test_a_replica_has_synced_a_write_when_it_responds_to_wait(cluster):
     """So the WAITAOF behind WAIT needs one round trip, also after a script that wrote nothing."""
     master, *replicas = cluster.data
-    async with opened(cluster) as router:
-        await write(router, 30)
-        connection = router.topology.connect(Node(master.ip, master.port))
+    async with opened(cluster) as store:
+        await write(store, 30)
+        connection = store.pool.topology.connect(Node(master.ip, master.port))
         barrier = wait_commands(2, 20.0, fsync=True)
         assert [command[0] for command in barrier[:3]] == ["ROLE", "WAIT", "WAITAOF"]
         for script in ("return 1", *[WRITE.source] * 10, "return 1"):

@@ -13,6 +13,7 @@ from ddq.config import Settings, StartupError
 from ddq.errors import StoreUnreachable, Unavailable, WriteOutcomeUnknown
 from ddq.store.barrier import DurabilityLevel
 from ddq.store.pipeline import single_node
+from ddq.store.pipeline.runner import Call
 from ddq.store.runtime.binary import wheel_server
 from ddq.store.runtime.lifecycle import check_options, examine_store, working_store
 from ddq.task import Durability
@@ -88,7 +89,9 @@ async def rejection(url, **changed):
 async def write(store, mode=Durability.QUORUM, *, fsync=False, timeout_s=30):
     deadline_s = asyncio.get_running_loop().time() + timeout_s
     script, barrier = WRITE, DurabilityLevel(mode, fsync)
-    return (await store.router.route(script, ["ddq:a"], [], deadline_s, barrier)).replicas_acked
+    return (
+        await store.scripts.route(script, ["ddq:a"], [], Call(deadline_s), barrier)
+    ).replicas_acked
 
 
 @pytest.mark.parametrize("without", ["", "ROLE"])

@@ -113,20 +113,20 @@ async def test_a_server_starts_during_the_outage_and_a_topic_can_choose_fast(sen
 
 async def test_a_majority_confirms_only_while_both_the_store_and_the_server_use_terms(sentinels):
     master, _, replica = sentinels.data
-    async with opened(sentinels) as router:
-        await write(router, DEADLINE_S)
+    async with opened(sentinels) as store:
+        await write(store, DEADLINE_S)
         await sentinels.kill(replica)
         await stamp(sentinels)
         with pytest.raises(WriteOutcomeUnknown, match="needs every data node"):
-            await write(router, 2)
-        router.topology.suspect(router.topology.known_node(""), "the periodic check")
-        await write(router, DEADLINE_S)
+            await write(store, 2)
+        store.pool.topology.suspect(store.pool.topology.known_node(""), "the periodic check")
+        await write(store, DEADLINE_S)
 
         await sentinels.command(master, "HSET", TERM, "enabled", "0")
         with pytest.raises(WriteOutcomeUnknown, match="not the leader"):
-            await write(router, DEADLINE_S)
+            await write(store, DEADLINE_S)
         with pytest.raises((WriteOutcomeUnknown, NotEnoughReplicas), match="needs every data node"):
-            await write(router, 4)
+            await write(store, 4)
 
 
 async def remove_from_sentinels(cluster, left, lost):

@@ -89,4 +89,4 @@ async def test_the_documented_permissions_are_enough_while_nodes_are_down(cluste
             await cluster.child(node).kill()
             await eventually(lambda: server.missing("replica"), DEADLINE_S)
             deadline_s = asyncio.get_running_loop().time() + DEADLINE_S
-            assert not (await store_status(server.store.router, deadline_s, limit=9)).sick
+            assert not (await store_status(server.store.pool, deadline_s, limit=9)).sick

@@ -67,7 +67,7 @@ _PYTHON = {
         "store/pipeline/runner": ["b'OLD_FORMAT'"],
     },
     "a step on all shards at once rarely fails; no test is known": {
-        "store/pipeline/runner": ["take_all: if errors"],
+        "store/pipeline/steps": ["take_all: if errors"],
     },
     "the nodes allow WAIT and ROLE: tests/topology/test_managed.py": {
         "store/pipeline/sending": [

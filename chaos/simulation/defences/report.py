@@ -22,7 +22,7 @@ _FILES = {
     ),
     "store/{}.py": (
         "pipeline/term_sender pipeline/sending pipeline/group_commit pipeline/runner "
-        "pipeline/rollback topology/leader"
+        "pipeline/steps pipeline/rollback topology/leader"
     ),
     "scheduler/{}.py": "visit",
     "node/terms/{}.py": "change choice copies guard joining membership plan step_down trial",

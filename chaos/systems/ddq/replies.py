@@ -45,7 +45,8 @@ from ddq.errors import WriteOutcomeUnknown
 from ddq.server.status import HandlerFailedError
 from ddq.server.transport.handler import RpcHandler
 from ddq.store.connection import Command, RedisConnection, Reply, ReplyLostError
-from ddq.store.pipeline.pending import Committed, PendingRequest, size_bytes
+from ddq.store.pipeline.group_commit import size_bytes
+from ddq.store.pipeline.sending import Committed, PendingRequest
 
 GAP_S = 3.0
 UNCONFIRMED_S = 0.2

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from ddq.errors import DdqError, StoreUnreachable, WriteOutcomeUnknown
 from ddq.store.barrier import DurabilityLevel
-from ddq.store.pipeline.router import SlotMovingError
+from ddq.store.pipeline.pool import SlotMovingError
 from ddq.store.pipeline.runner import Call
 from ddq.store.schema.keys import shard_id
 from ddq.task import Topic

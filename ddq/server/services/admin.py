@@ -24,7 +24,7 @@ from ddq.server.validation import Problems
 from ddq.server.workers.tracker import WorkerTracker
 from ddq.store.pipeline.runner import Call
 from ddq.store.queries import POSITION, task_history
-from ddq.store.registry.pages import READ_MAX_COUNT
+from ddq.store.registry.directory import READ_MAX_COUNT
 from ddq.store.registry.topics import deleting_message
 from ddq.store.runtime.open import Store
 from ddq.store.runtime.status import store_status
@@ -410,7 +410,7 @@ class AdminService:
         limit = page_size(problems, request)
         problems.raise_if_any()
         after = encode.cursor(request.page_token).id.decode(errors="replace")
-        status = await store_status(self._store.router, call.deadline_s, limit=limit, after=after)
+        status = await store_status(self._store.pool, call.deadline_s, limit=limit, after=after)
         return encode.store_status(status)
 
     async def _load(self, name: str, call: Call) -> Topic:

@@ -52,7 +52,7 @@ class WorkerTracker:
     """Notes workers in memory. Only ``run`` and ``of_topic`` use the store."""
 
     def __init__(self, store: Store) -> None:
-        self._directory = WorkerDirectory(store.router.topology)
+        self._directory = WorkerDirectory(store.pool.topology)
         # In the order of their last reports and calls.
         self._reported: dict[str, Sighting] = {}
         self._anonymous: dict[str, AnonymousClient] = {}

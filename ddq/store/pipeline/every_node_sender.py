@@ -13,11 +13,11 @@ from collections.abc import Set as AbstractSet
 from ddq.store.barrier import WAYS_OUT, Answer, DataNodes
 from ddq.store.connection import Connection
 from ddq.store.pipeline.barrier_wait import BarrierWait
-from ddq.store.pipeline.pending import PendingRequest
 from ddq.store.pipeline.sending import (
     RETRY_S,
     Check,
     DemotedError,
+    PendingRequest,
     Sender,
     Sent,
     Sources,

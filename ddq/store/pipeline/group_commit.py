@@ -30,15 +30,16 @@ from ddq.errors import (
     WriteOutcomeUnknown,
 )
 from ddq.spawning import start_soon
-from ddq.store.pipeline.pending import (
-    NUMBER_BYTES,
-    Argument,
+from ddq.store.connection import Reply
+from ddq.store.pipeline.sending import (
+    Args,
     Committed,
+    DemotedError,
     PendingRequest,
-    UnconfirmedReplies,
-    size_bytes,
+    Sender,
+    Sent,
+    Sources,
 )
-from ddq.store.pipeline.sending import DemotedError, Sender, Sent, Sources
 from ddq.store.schema.errors import NOT_HERE, NotHereError, store_error
 from ddq.store.schema.scripts import Script
 from ddq.store.topology import is_lost_role
@@ -48,10 +49,18 @@ log = logging.getLogger(__name__)
 PIPELINE_MAX_COUNT = 512
 PIPELINE_MAX_BYTES = 8 * 1024 * 1024
 QUEUE_MAX_BYTES = 128 * 1024 * 1024
+NUMBER_BYTES = 8
 
 
 class ConnectionRetiredError(Exception):
     """The request was not sent because this connection is closed. Retry it on a new connection."""
+
+
+def size_bytes(value: object) -> int:
+    """Estimate the memory that arguments or a reply take."""
+    if isinstance(value, bytes | str):
+        return len(value)
+    return sum(map(size_bytes, value)) if isinstance(value, list | tuple) else NUMBER_BYTES
 
 
 class GroupCommit:
@@ -84,7 +93,8 @@ class GroupCommit:
         self._queued_bytes = 0
         self._queue: deque[PendingRequest] = deque()
         self._in_flight: list[PendingRequest] = []
-        self._unconfirmed = UnconfirmedReplies(on_held)
+        self._unconfirmed: list[tuple[PendingRequest, Reply]] = []
+        self._on_held = on_held
         self._arrived = asyncio.Event()
         self._loop_task: asyncio.Task[None] | None = None
         self._is_open = False
@@ -100,15 +110,17 @@ class GroupCommit:
         self,
         script: Script,
         keys: Sequence[str],
-        args: Sequence[Argument],
+        args: Args,
         deadline_s: float,
+        head: Callable[[], Args] = tuple,
     ) -> Committed:
         """Run one script and return its reply once a barrier has confirmed it.
 
         Args:
-            args: the script's arguments. An AtSend argument is evaluated at each send.
             deadline_s: the deadline in event loop time. If it passes after the script was sent, the
                 outcome is unknown.
+            head: returns the arguments before ``args``, at each send. A request may wait in the
+                queue, and a clock reading from before that wait would look like clock skew.
 
         Raises:
             Overloaded, StoreUnreachable, StoreFull, NotEnoughReplicas: the script had no effect.
@@ -132,7 +144,8 @@ class GroupCommit:
             self._loop_task = start_soon(self._loop(), name="ddq group commit", context=Context())
             self._loop_task.add_done_callback(self._on_loop_end)
         loop = asyncio.get_running_loop()
-        request = PendingRequest(script, keys, args, deadline_s, loop.create_future(), args_bytes)
+        future = loop.create_future()
+        request = PendingRequest(script, keys, head, args, deadline_s, future, args_bytes)
         self._queue.append(request)
         self._queued_bytes += args_bytes
         self._arrived.set()
@@ -182,7 +195,7 @@ class GroupCommit:
         for request in [*self._in_flight, *self._queue]:
             request.fail(WriteOutcomeUnknown("internal error; see the server's log"))
         self._queue.clear()
-        self._unconfirmed.fail("internal error; see the server's log")
+        self._fail_unconfirmed("internal error; see the server's log")
 
     async def close(self) -> None:
         """Stop the loop and close the connection. Unsent requests get ConnectionRetiredError."""
@@ -190,7 +203,7 @@ class GroupCommit:
         if self._loop_task is not None:
             self._loop_task.cancel()
             await asyncio.gather(self._loop_task, return_exceptions=True)
-        self._unconfirmed.fail("the connection to the store was closed")
+        self._fail_unconfirmed("the connection to the store was closed")
         for request in self._queue:
             if not request.future.done():
                 request.future.set_exception(ConnectionRetiredError())
@@ -203,7 +216,9 @@ class GroupCommit:
         loop = asyncio.get_running_loop()
         while True:
             if self._unconfirmed:
-                self._unconfirmed.drop_abandoned()
+                self._unconfirmed = [
+                    each for each in self._unconfirmed if not each[0].future.done()
+                ]
             timer = None
             if self._unconfirmed:
                 timer = loop.call_at(self.sender.retry_s, self._arrived.set)
@@ -251,7 +266,7 @@ class GroupCommit:
             # A request that has expired meanwhile was reported as not sent.
             batch = [request for request in batch if not request.future.done()]
             sent = await self.sender.send(batch, sources=sources)
-        except DdqError as error:
+        except DdqError as error:  # Nothing was sent, or the replies were lost.
             waiting = [request for request in batch if not request.future.done()]
             if not (was_open and waiting and isinstance(error, StoreUnreachable)):
                 self._fail(batch, error)
@@ -294,13 +309,24 @@ class GroupCommit:
                     request.held_from_s = asyncio.get_running_loop().time()
                 self._unconfirmed.append((request, reply))
         if sent.confirmed:
-            self._unconfirmed.release(sent.replicas_acked, asyncio.get_running_loop().time())
+            # A barrier covers every earlier write of its connection, so release all held replies.
+            for request, reply in self._unconfirmed:
+                if request.held_from_s is not None:
+                    self._on_held(asyncio.get_running_loop().time() - request.held_from_s)
+                request.answer(Committed(reply, sent.replicas_acked))
+            self._unconfirmed.clear()
         return unknown
+
+    def _fail_unconfirmed(self, reason: str) -> None:
+        """Fail the held replies. Their scripts ran, but the next master may lack the writes."""
+        for request, _ in self._unconfirmed:
+            request.fail(WriteOutcomeUnknown(f"the write was not confirmed: {reason}"))
+        self._unconfirmed.clear()
 
     def _fail(self, batch: Sequence[PendingRequest], error: DdqError) -> None:
         """Fail every request of a batch, and all earlier requests that are still unconfirmed."""
         self.sender.forget_barriers()
-        self._unconfirmed.fail(error.message)
+        self._fail_unconfirmed(error.message)
         for request in batch:
             request.fail(type(error)(error.message))
         self._on_trouble(error.message)

@@ -9,20 +9,13 @@ it with `ddq store accept-rollback`.
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import NamedTuple
 
-from ddq.entropy import Clock, Entropy
-from ddq.store.barrier import DurabilityLevel
-from ddq.store.pipeline.pending import Argument, AtSend
 from ddq.store.schema.keys import KNOWN_SHARDS_MAX_COUNT
-from ddq.task import Durability
 
 NAME_BYTES = 8
-RENAME_S = 3_600.0
-"""Unused; kept for code that imports it. A process never changes its name."""
 SCOPES_MAX_COUNT = 100_000
 """Limit on a Ledger's entries, which would otherwise grow as topics are created and deleted."""
 
@@ -68,18 +61,19 @@ class Ledger:
 
     Attributes:
         name: the random name under which the store keeps this process's counters.
-        since_s: when the name was chosen, in event loop time.
-        since_ms: the same time in Unix ms, by this process's clock.
     """
 
     name: str
-    since_s: float
-    since_ms: int
     confirmed: dict[Scope, Confirmed] = field(default_factory=dict)
 
-    def arguments(self, scope: Scope) -> list[Argument]:
-        """Return the script arguments for the rollback check: process name, counter and details."""
-        return [self.name, _Counter(self, scope), _Details(self, scope)]
+    def arguments(self, scope: Scope) -> tuple[str, int, str]:
+        """Return the script arguments for the rollback check: process name, counter and details.
+
+        Call it at each send. A call may wait in the queue while a later call is confirmed and lost.
+        With an older counter it would pass the check, and raise the stored counter over the gap.
+        """
+        calls, recovery, store_ms, sequence, _ = self.confirmed.get(scope, NOTHING)
+        return self.name, calls, f"{recovery} {store_ms} {sequence}"
 
     def confirm(
         self,
@@ -102,50 +96,5 @@ class Ledger:
             self.confirmed = dict(by_age[SCOPES_MAX_COUNT // 2 :])
 
 
-@dataclass(slots=True)
-class _Counter(AtSend):
-    """The confirmed call counter, read at each send.
-
-    A call may wait in the queue while a later call is confirmed and lost. With an older value it
-    would pass the check, and raise the stored counter over the gap.
-    """
-
-    ledger: Ledger
-    scope: Scope
-
-    def value(self) -> int:
-        return self.ledger.confirmed.get(self.scope, NOTHING).calls
-
-
-@dataclass(slots=True)
-class _Details(AtSend):
-    """The rest of that confirmed reply, which the script parses only if its counter is too low."""
-
-    ledger: Ledger
-    scope: Scope
-
-    def value(self) -> str:
-        _, recovery, store_ms, sequence, _ = self.ledger.confirmed.get(self.scope, NOTHING)
-        return f"{recovery} {store_ms} {sequence}"
-
-
-NO_PROCESS: list[str | int] = ["", 0, 0]
-"""The arguments that skip the rollback check, for schedulers and for FAST requests."""
-
-
-class Ledgers:
-    """Creates the ledger of a process at its first use."""
-
-    def __init__(self, entropy: Entropy, clock: Clock) -> None:
-        self._entropy = entropy
-        self._clock = clock
-        self._current: Ledger | None = None
-
-    def current(self, level: DurabilityLevel) -> Ledger | None:
-        """Return the ledger of this process; None at FAST, where any failover may lose writes."""
-        if level.mode is Durability.FAST:
-            return None
-        if self._current is None:
-            name, now_s = self._entropy.token(NAME_BYTES).hex(), asyncio.get_running_loop().time()
-            self._current = Ledger(name, now_s, self._clock.now_ms())
-        return self._current
+NO_PROCESS = "", 0, 0
+"""The arguments that skip the rollback check at FAST, where any failover may lose writes."""

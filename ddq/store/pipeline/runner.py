@@ -1,33 +1,49 @@
-"""Adds the arguments for the checks that all scripts share, and decodes their errors.
+"""Runs the Lua scripts: the one step between the store's APIs and the group commit.
 
-The checks are in prelude/control.lua: the storage format, the topic's revision, the clocks, the
-request's expiry, and whether the store has lost confirmed writes (rollback.py).
+A script is sent again only if it certainly has not run: its topic was stale, its connection was
+closed before the send, or its keys have moved. If its reply is lost, the caller gets
+WriteOutcomeUnknown. The client then retries, and the script recognizes the retry.
 """
 
 from __future__ import annotations
 
 import asyncio
-import re
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+import functools
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from itertools import batched
+from operator import attrgetter
+from typing import Any, Concatenate, Protocol
 
-from ddq import errors, tracing
+from ddq import tracing
 from ddq.config import Settings
-from ddq.durations import moment_text
 from ddq.entropy import Clock, Entropy
-from ddq.errors import DdqError, WriteOutcomeUnknown
-from ddq.store.barrier import FAST, DurabilityLevel, strength
-from ddq.store.pipeline.pending import Argument, NotAfter, SendTime
-from ddq.store.pipeline.rollback import NO_PROCESS, NOTHING, REGISTRY, Ledgers, shard_scope
-from ddq.store.pipeline.router import Router
-from ddq.store.schema.errors import malformed_text
-from ddq.store.schema.keys import TOPICS, TOPICS_CONFIRMED, ShardId, shard_keys
+from ddq.errors import (
+    DdqError,
+    NotEnoughReplicas,
+    RollbackDetected,
+    StoreUnreachable,
+    TopicChanged,
+    WriteOutcomeUnknown,
+)
+from ddq.store.barrier import FAST, DurabilityLevel, durability_level, strength
+from ddq.store.pipeline.group_commit import ConnectionRetiredError
+from ddq.store.pipeline.pool import ConnectionPool, wait_for_slot
+from ddq.store.pipeline.rollback import NAME_BYTES, NO_PROCESS, REGISTRY, Ledger, shard_scope
+from ddq.store.pipeline.sending import Args, Committed
+from ddq.store.schema.errors import NotHereError, refusal, wrong_shard
+from ddq.store.schema.keys import TOPICS, TOPICS_CONFIRMED, ShardId, shard_id, shard_keys, shard_of
 from ddq.store.schema.scripts import Script
-from ddq.task import Durability, Receipt, Topic
-from ddq.telemetry.metrics import Metrics, counted_store_request
+from ddq.task import Durability, Outcome, Receipt, Topic
+from ddq.telemetry.metrics import Metrics
 
 LINEAGE_BYTES = 8
+REFRESHES_MAX_COUNT = 4
+"""How often a script is tried while its topic's settings keep changing, before TopicChanged."""
+MOVES_AT_ONCE_COUNT = 2
+"""How many redirects are followed without a pause. Two nodes may redirect to each other."""
+_UNTRACED = nullcontext()
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,50 +100,66 @@ class TopicStaleError(Exception):
     """The shard and the caller disagree on the topic's uid, shard count or settings revision."""
 
 
-_REFUSALS: dict[str, type[errors.DdqError]] = {
-    "MALFORMED": errors.StoreMalformed,
-    "FORMAT": errors.StoreMalformed,
-    "ROLLBACK": errors.RollbackDetected,
-    "CLOCK_UNSAFE": errors.ClockUnsafe,
-    "REQUEST_EXPIRED": errors.RequestExpired,
-    "TOPIC_DELETING": errors.TopicNotFound,
-}
-_EXPLANATIONS = {
-    "MALFORMED": malformed_text("{detail}"),
-    "FORMAT": "{detail}, which this ddq does not know; use a newer ddq",
-    "ROLLBACK": (
-        "the store has lost writes that it had confirmed ({detail}); find out why, "
-        "then resume service with: ddq store accept-rollback"
-    ),
-    "CLOCK_UNSAFE": (
-        "the clocks differ by too much ({detail}); synchronize the store's and ddq's hosts with NTP"
-    ),
-    "REQUEST_EXPIRED": (
-        "the request reached the store after its not_after time (by default, its "
-        "deadline); it had no effect"
-    ),
-    "TOPIC_DELETING": "topic {topic!r} is being deleted",
-}
+class TopicCache(Protocol):
+    """The part of TopicRegistry that keeps the cached topics current."""
+
+    known: Callable[[str], Topic | None]
+
+    async def is_outdated(self, topic: Topic, index: int, error: DdqError, call: Call) -> bool:
+        """Return whether a script's error concerns only an earlier version of the topic."""
+
+    async def refresh(
+        self,
+        topic: Topic,
+        index: int,
+        call: Call,
+        *,
+        by_name: bool,
+        while_deleting: bool,
+        confirms_deletion: bool,
+    ) -> Topic:
+        """Reload a topic, and bring its shard to the same revision."""
+
+
+def _counted[**P, R](
+    method: Callable[Concatenate[ScriptRunner, P], Awaitable[R]],
+) -> Callable[Concatenate[ScriptRunner, P], Coroutine[Any, Any, R]]:
+    """Count a method's running calls and its errors in the metrics."""
+
+    @functools.wraps(method)
+    async def counted(self: ScriptRunner, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        self.running_count += 1
+        try:
+            return await method(self, *args, **kwargs)
+        except DdqError as error:
+            self.metrics.store_errors.labels(error.reason).inc()
+            raise
+        finally:
+            self.running_count -= 1
+
+    return counted
 
 
 class ScriptRunner:
-    """Runs scripts, adding the arguments that all scripts share.
+    """Runs each script on the master that has its keys.
 
     Args:
-        router: picks the node and the connection for each script.
         default: the durability of the registry, and the default durability of new topics.
         scripts: the scripts by name; see load_scripts.
-        metrics: counts scripts and their errors.
 
     Attributes:
+        topics: the topic registry; set by open_store.
         on_old_format: migrates a shard that has rejected a script, or raises; set by open_store.
+        registry_recovery: the number of the registry's last accepted loss; 0 for none.
+        registry_is_lost: whether the registry has a loss that no operator has accepted yet.
     """
 
+    topics: TopicCache
     on_old_format: Callable[[Topic, ShardId, Call], Awaitable[None]]
 
     def __init__(
         self,
-        router: Router,
+        pool: ConnectionPool,
         default: DurabilityLevel,
         scripts: Mapping[str, Script],
         settings: Settings,
@@ -135,100 +167,162 @@ class ScriptRunner:
         entropy: Entropy,
         metrics: Metrics,
     ) -> None:
-        self.metrics = metrics
+        self.pool, self.default, self.metrics = pool, default, metrics
         self.running_count = 0
         metrics.store_running.set_function(lambda: self.running_count)
-        self._router = router
-        self._default = default
+        self.registry_recovery = 0
+        self.registry_is_lost = False
         self._scripts = scripts
         self._settings = settings
         self._clock = clock
         self._entropy = entropy
-        self._ledgers = Ledgers(entropy, clock)
-        self.registry_recovery = 0
-        """The number of the registry's last accepted loss, from its latest reply; 0 for none."""
-        self.registry_is_lost = False
-        """Whether the registry's latest reply showed a loss that no operator has accepted yet."""
-        self._not_after_ahead_max_ms = settings.max_request_age_ms + settings.max_clock_skew_ms
+        # If this process's clock is set back while a request waits, the request could stay valid
+        # for longer than the store remembers requests, and a late retry would take effect twice.
+        # So each send limits how far the request's not_after time is ahead.
+        self._ahead_max_ms = settings.max_request_age_ms + settings.max_clock_skew_ms
 
-    @property
-    def default(self) -> DurabilityLevel:
-        """Return the default durability of new topics."""
-        return self._default
+    @functools.cached_property
+    def ledger(self) -> Ledger:
+        """Return the writes that were confirmed to this process; see rollback.py."""
+        return Ledger(self._entropy.token(NAME_BYTES).hex())
 
-    def needs_every_node(self, level: DurabilityLevel) -> bool:
-        """Return whether nothing is confirmed at this level while any one replica is down."""
-        if level.mode is Durability.QUORUM:
-            return self._router.nodes.replicas_count > 0 and not self._router.has_terms
-        return level.mode is Durability.ALL
-
-    def request_memory_ms(self, topic: Topic, store_ms: int) -> int:
-        """Return for how long before ``store_ms`` the topic's shards know every request's result.
-
-        An earlier result may have expired, or belonged to a deleted topic with the same name. The
-        topic's creation time comes from a server's clock, so the allowed skew is subtracted.
-        """
-        age_ms = store_ms - topic.created_ms - self._settings.max_clock_skew_ms
-        return max(0, min(age_ms, self._settings.max_request_age_ms))
-
-    @counted_store_request
-    async def run_checked(
+    async def run_batch[I, T](
         self,
         topic: Topic,
-        shard: ShardId,
-        name: str,
-        args: Sequence[str | bytes | int],
+        script: str,
+        items: Sequence[I],
+        arguments: Callable[[Sequence[I], Topic], Args],
+        read: Callable[[I, Any, Receipt], T | DdqError],
         call: Call,
+        id_of: Callable[[I], str] = attrgetter("id"),
+    ) -> list[Outcome[T]]:
+        """Run a script on the shards of the items at once, and return an outcome for each item.
+
+        If a shard's script fails, only the items that still lack an outcome there get its error.
+
+        Args:
+            arguments: returns the script's arguments for some items and the topic's settings.
+            read: returns an item's value or error, given its row of the script's results.
+        """
+
+        async def run(index: int, some: Sequence[I]) -> list[Outcome[T]]:
+            outcomes: list[Outcome[T]] = []
+            try:
+                # A script reads a limited number of bytes, and may reply only for the first items.
+                while rest := some[len(outcomes) :]:
+                    args = functools.partial(arguments, rest)
+                    reply = await self.run_on_shard(topic, index, script, args, call)
+                    receipt = reply.receipt
+                    for item, row in zip(rest, rows(reply.body[-1]), strict=False):
+                        value = read(item, row, receipt)
+                        if isinstance(value, DdqError):
+                            outcomes.append(Outcome(None, value, receipt))
+                        else:
+                            outcomes.append(Outcome(value, None, receipt))
+            except DdqError as error:
+                outcomes += [Outcome(error=error)] * (len(some) - len(outcomes))
+            return outcomes
+
+        if topic.shards == 1:
+            return await run(0, items)
+        indexes = [shard_of(id_of(item), topic.shards) for item in items]
+        groups: dict[int, list[I]] = {}
+        for index, item in zip(indexes, items, strict=True):
+            groups.setdefault(index, []).append(item)
+        if len(groups) == 1:
+            return await run(indexes[0], items)
+        replies = await asyncio.gather(*map(run, groups, groups.values()))
+        of_shard = dict(zip(groups, map(iter, replies), strict=True))
+        return [next(of_shard[index]) for index in indexes]
+
+    async def run_on_shard(
+        self,
+        topic: Topic,
+        index: int,
+        script: str,
+        args: Args | Callable[[Topic], Args],
+        call: Call,
+        *,
+        by_name: bool = True,
+        while_deleting: bool = False,
+        confirms_deletion: bool = True,
     ) -> ScriptReply:
-        """Run script ``name`` on a shard.
+        """Run a script on a shard. If the cached topic is stale, reload it and retry.
+
+        Args:
+            args: the script's own arguments, or a function that builds them from the topic. Pass a
+                function if they depend on the topic's settings, so that a retry rebuilds them.
+            by_name, while_deleting, confirms_deletion: see TopicRegistry.refresh.
 
         Raises:
-            TopicStaleError: the caller must reload the topic, configure the shard, and retry.
-            DdqError: see GroupCommit.commit; or a check that all scripts share rejected the call.
+            TopicChanged: the topic has a different shard count now, or its settings keep changing.
+            DdqError: see ``run_checked`` and TopicRegistry.refresh.
         """
-        level = DurabilityLevel.of(topic.settings) if call.durable else FAST
-        scope = shard_scope(topic.uid, shard.index)
-        skew_ms = self._settings.max_clock_skew_ms
-        not_after = NotAfter(self._clock, call.not_after_ms, self._not_after_ahead_max_ms)
+        current = self.topics.known(topic.name) or topic
+        if not by_name and current.uid != topic.uid:
+            current = topic
+        if not index < current.shards == topic.shards:
+            raise wrong_shard(topic, index, current)
+        shard = shard_id(topic.name, index)
+        for _ in range(REFRESHES_MAX_COUNT):
+            try:
+                own = args(current) if callable(args) else args
+                return await self.run_checked(current, shard, script, own, call)
+            except (RollbackDetected, NotEnoughReplicas) as error:
+                if not await self.topics.is_outdated(current, index, error, call):
+                    raise
+            except TopicStaleError:
+                pass
+            current = await self.topics.refresh(
+                topic, index, call, by_name=by_name, while_deleting=while_deleting,
+                confirms_deletion=confirms_deletion,
+            )  # fmt: skip
+        raise TopicChanged(
+            f"the settings of topic {topic.name!r} keep changing during this request; try again"
+        )
+
+    @_counted
+    async def run_checked(
+        self, topic: Topic, shard: ShardId, name: str, args: Args, call: Call
+    ) -> ScriptReply:
+        """Run a script with the arguments for the checks of begin() in prelude/control.lua.
+
+        Raises:
+            TopicStaleError: the shard has another version of the topic.
+            DdqError: a check rejected the call; or see ``route``.
+        """
+        settings = topic.settings
+        level = durability_level(settings.durability, settings.fsync) if call.durable else FAST
+        ledger = None if level.mode is Durability.FAST else self.ledger
+        scope, keys = shard_scope(topic.uid, shard.index), shard_keys(shard.topic, shard.index)
+        skew_ms, sent_ms = self._settings.max_clock_skew_ms, 0
+
+        def head() -> Args:
+            nonlocal sent_ms
+            sent_ms = self._clock.now_ms()
+            not_after_ms = min(call.not_after_ms, sent_ms + self._ahead_max_ms)
+            checks = topic.uid, topic.revision, topic.shards, sent_ms, skew_ms, tag, not_after_ms
+            return *checks, *(ledger.arguments(scope) if ledger else NO_PROCESS)
+
         while True:
-            ledger = self._ledgers.current(level)
-            sent = SendTime(self._clock)
-            common: list[Argument] = [
-                topic.uid,
-                topic.revision,
-                topic.shards,
-                sent,
-                skew_ms,
-                self._entropy.token(LINEAGE_BYTES),
-                not_after,
-                *(ledger.arguments(scope) if ledger else NO_PROCESS),
-            ]
-            running = self._router.route(
-                self._scripts[name],
-                shard_keys(shard.topic, shard.index),
-                [*common, *args],
-                call.deadline_s,
-                level,
-                waits_for_slot=call.waits_for_slot,
-            )
-            if tracing.current is None:
-                committed = await running
-            else:
-                with tracing.current.script(name, topic.name, level.mode.name):
-                    committed = await running
+            tag, tracer = self._entropy.token(LINEAGE_BYTES), tracing.current
+            with tracer.script(name, topic.name, level.mode.name) if tracer else _UNTRACED:
+                committed = await self.route(self._scripts[name], keys, args, call, level, head)
             status, store_ms, sequence, lineage, *body = committed.reply
             if status == b"OLD_FORMAT":
                 await self.on_old_format(topic, shard, call)
                 continue
-            # If the store was paused, it reads its clock long after the send, which looks like
-            # clock skew. The rejected script changed nothing, so resend it until the deadline.
-            if status != b"CLOCK_UNSAFE" or not sent.explains(store_ms, skew_ms):
+            # A store that was paused reads its clock long after the send. If that reading lies
+            # between the send and now, the clocks agree, and the rejected script is sent again.
+            if (
+                status != b"CLOCK_UNSAFE"
+                or not sent_ms < store_ms - skew_ms <= self._clock.now_ms()
+            ):
                 break
         if status == b"TOPIC_CHANGED":
             raise TopicStaleError
         if status != b"OK":
-            detail = body[0].decode(errors="replace")
-            raise refusal(status.decode(), detail, topic.name, store_ms=store_ms)
+            raise refusal(status, body[0], topic.name, store_ms)
         count, recovery = body.pop()
         if ledger:
             ledger.confirm(scope, count, recovery, store_ms, sequence, self.registry_recovery)
@@ -237,10 +331,47 @@ class ScriptRunner:
         )
         return ScriptReply(body, receipt)
 
-    @counted_store_request
+    async def route(
+        self,
+        script: Script,
+        keys: Sequence[str],
+        args: Args,
+        call: Call,
+        level: DurabilityLevel = FAST,
+        head: Callable[[], Args] = tuple,
+    ) -> Committed:
+        """Commit a script on the master of its keys. Follow the keys until the script is sent.
+
+        Raises:
+            StoreUnreachable: no master serves the keys now. The script had no effect.
+            DdqError: see GroupCommit.commit.
+        """
+        pool, moves = self.pool, 0
+        while True:
+            node = await pool.topology.node_of(keys[0], call.deadline_s)
+            group = pool.connections.get((node, level)) or pool.connect(node, level)
+            try:
+                return await group.commit(script, keys, args, call.deadline_s, head)
+            except ConnectionRetiredError:
+                pool.drop(group)
+            except NotHereError as error:  # only in a Cluster
+                redirect = pool.topology.redirected(node, error.reply)
+                # MOVED has updated the slot map, so the next try goes to the right node.
+                is_moved = redirect is not None and not redirect.asking and node != redirect.node
+                moves += is_moved
+                if not is_moved or moves > MOVES_AT_ONCE_COUNT:
+                    await wait_for_slot(
+                        script, error, call.deadline_s, may_wait=call.waits_for_slot
+                    )
+            except (NotEnoughReplicas, StoreUnreachable, WriteOutcomeUnknown) as error:
+                if (message := pool.with_missing_nodes(error.message)) == error.message:
+                    raise
+                raise type(error)(message, metadata=error.metadata) from error
+
+    @_counted
     async def run_registry(
         self,
-        args: Sequence[str | bytes | int],
+        args: Args,
         call: Call,
         level: DurabilityLevel | None = None,
         names: Sequence[str | bytes] = (),
@@ -257,132 +388,51 @@ class ScriptRunner:
             least: a durability to use instead of the default.
 
         Raises:
-            DdqError: see Router.route; also StoreMalformed, RequestExpired and RollbackDetected.
+            DdqError: see ``route``; also StoreMalformed, RequestExpired and RollbackDetected.
         """
         if level is not None and level.mode is Durability.QUORUM:
-            least = DurabilityLevel(Durability.QUORUM, self._default.fsync)
-        wanted = max(least or self._default, level or FAST, key=strength)
+            least = DurabilityLevel(Durability.QUORUM, self.default.fsync)
+        wanted = max(least or self.default, level or FAST, key=strength)
         level = wanted if call.durable else FAST
-        ledger = self._ledgers.current(level)
-        not_after = NotAfter(self._clock, call.not_after_ms, self._not_after_ahead_max_ms)
-        confirmed = ledger.arguments(REGISTRY) if ledger else NO_PROCESS
-        committed = await self._router.route(
-            self._scripts["registry"],
-            [TOPICS, TOPICS_CONFIRMED],
-            [*args, not_after, *confirmed, SendTime(self._clock), *names],
-            call.deadline_s,
-            level,
-            waits_for_slot=call.waits_for_slot,
-        )
-        status, value, *figures = committed.reply
+        ledger = None if level.mode is Durability.FAST else self.ledger
+
+        def head() -> Args:
+            sent_ms = self._clock.now_ms()
+            not_after_ms = min(call.not_after_ms, sent_ms + self._ahead_max_ms)
+            confirmed = ledger.arguments(REGISTRY) if ledger else NO_PROCESS
+            return *args, not_after_ms, *confirmed, sent_ms
+
+        keys = TOPICS, TOPICS_CONFIRMED
+        committed = await self.route(self._scripts["registry"], keys, names, call, level, head)
+        status, value, *counters = committed.reply
         if status in (b"FORMAT", b"MALFORMED", b"ROLLBACK"):
-            raise refusal(status.decode(), value.decode(errors="replace"), "")
-        count, recovery, counted_ms, changes, lost = figures[0]
+            raise refusal(status, value)
+        count, recovery, counted_ms, changes, lost = counters[0]
         self.registry_recovery, self.registry_is_lost = recovery, bool(lost)
         if ledger:
             ledger.confirm(REGISTRY, count, recovery, counted_ms, changes)
         if status == b"EXPIRED":
             # The registry's script does not return the store's time, so use this process's clock.
-            raise refusal("REQUEST_EXPIRED", "", "", store_ms=self._clock.now_ms())
+            raise refusal(b"REQUEST_EXPIRED", store_ms=self._clock.now_ms())
         return status.decode(), value
 
-    async def is_given_up(self, topic: Topic, shard: ShardId, call: Call) -> bool:
-        """Return whether the registry has lost this topic, and an operator has accepted the loss.
+    def remembered_ms(self, name: str, store_ms: int) -> int:
+        """Return for how long before ``store_ms`` a topic's shards know every request's result.
 
-        `ddq store accept-rollback` cannot find the shards of a topic that the registry has lost.
-        This query also makes the registry detect and record its own loss, which keeps a new process
-        from creating the topic again.
+        An earlier result may have expired, or belonged to a deleted topic with the same name. The
+        topic's creation time comes from a server's clock, so the allowed skew is subtracted.
         """
-        level = DurabilityLevel.of(topic.settings)
-        ledger = self._ledgers.current(level)
-        scope = shard_scope(topic.uid, shard.index)
-        known = ledger.confirmed.get(scope, NOTHING) if ledger else NOTHING
-        try:
-            _, record = await self.run_registry(["get", topic.name, "", 0, ""], call, level)
-        except DdqError:
-            # Ignore this error: the caller raises the shard's RollbackDetected instead.
-            return False
-        return not record.startswith(topic.uid) and self.registry_recovery > known.registry_recovery
+        if (topic := self.topics.known(name)) is None:
+            return 0
+        age_ms = store_ms - topic.created_ms - self._settings.max_clock_skew_ms
+        return max(0, min(age_ms, self._settings.max_request_age_ms))
 
 
-def refusal(
-    status: str, detail: str, topic: str, *, store_ms: int | None = None
-) -> errors.DdqError:
-    """Return the error for a status from the checks that all scripts share (the Lua prelude).
-
-    Args:
-        store_ms: the store's time when the script ran. A client whose request expired can tell from
-            it whether its own clock is wrong.
-    """
-    if status == "CLOCK_UNSAFE":
-        # Lua cannot format dates, so convert the script's Unix times here.
-        detail = re.sub(r"(\d+) ms", lambda found: moment_text(int(found[1])), detail)
-    message = _EXPLANATIONS[status].format(detail=detail, topic=topic)
-    metadata = {}
-    if status == "REQUEST_EXPIRED" and store_ms is not None:
-        metadata["store_time_ms"] = str(store_ms)
-    return _REFUSALS[status](message, metadata=metadata)
+def rows(values: Sequence[Any]) -> list[tuple[Any, ...]]:
+    """Split a script's flat results into rows; the first value is the number of columns."""
+    return [*batched(values[1:], values[0])] if len(values) > 1 else []
 
 
 def text(value: Any) -> str:
     """Decode a status or id from a script's reply; bytes that are not UTF-8 are escaped."""
     return value.decode(errors="backslashreplace") if isinstance(value, bytes) else str(value)
-
-
-T = TypeVar("T")
-
-
-class Steps:
-    """Runs a request that consists of several scripts.
-
-    Once one script has taken effect, any error of another script is reported as an unknown outcome.
-
-    Args:
-        request: a description of the request, for error messages.
-        began: whether an earlier step has already taken effect.
-    """
-
-    def __init__(self, request: str, *, began: bool = False) -> None:
-        self._request = request
-        self._has_effect = began
-
-    async def take(self, step: Awaitable[T]) -> T:
-        """Run one step.
-
-        Raises:
-            WriteOutcomeUnknown: this step failed without effect, but an earlier step took effect.
-            DdqError: the step's own error, if no step has taken effect or its outcome is unknown.
-        """
-        return (await self.take_all([step]))[0]
-
-    async def take_all(self, steps: Iterable[Awaitable[T]]) -> list[T]:
-        """Run steps concurrently, and wait for all of them even if one fails.
-
-        Raises:
-            DdqError: see ``take``.
-        """
-        results = await asyncio.gather(*steps, return_exceptions=True)
-        errors = [result for result in results if isinstance(result, BaseException)]
-        done = [result for result in results if not isinstance(result, BaseException)]
-        self._has_effect = self._has_effect or bool(done)
-        if errors:
-            raise self.judged(*errors)
-        return done
-
-    def note_effect(self) -> None:
-        """Record that a step which ran outside this object has taken effect."""
-        self._has_effect = True
-
-    def judged(self, *errors: BaseException) -> BaseException:
-        """Return the error to raise: a definite error only if no step can have taken effect."""
-        for error in errors:
-            if not isinstance(error, DdqError) or not error.definite:
-                return error
-        if not self._has_effect:
-            return errors[0]
-        unknown = WriteOutcomeUnknown(
-            f"{self._request} was done in part, then failed: {errors[0]}; retry it with "
-            "the same ids"
-        )
-        unknown.__cause__ = errors[0]
-        return unknown

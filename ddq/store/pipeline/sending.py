@@ -8,6 +8,7 @@ never reaches a client.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
@@ -15,12 +16,13 @@ from enum import IntEnum
 import redis.exceptions
 
 from ddq.config import MS_PER_SECOND
-from ddq.errors import StoreUnreachable, WriteOutcomeUnknown
+from ddq.errors import DdqError, StoreUnreachable, WriteOutcomeUnknown
 from ddq.store.barrier import Answer
 from ddq.store.connection import Command, Connection, NotSentError, Reply, ReplyLostError
-from ddq.store.pipeline.pending import PendingRequest, sent_arguments
 from ddq.store.pipeline.replica_count import count_nodes, replicas_behind
 from ddq.store.reply_errors import error_code, is_unknown_command
+from ddq.store.schema.errors import NotHereError
+from ddq.store.schema.scripts import Script
 from ddq.store.topology import Node, is_lost_role
 
 RETRY_S = 0.25
@@ -29,8 +31,50 @@ FSYNC_FIRST_STEP_MS = 2
 FSYNC_STEP_FACTOR = 4
 _ROLE = ("ROLE",)
 
+Args = Sequence[str | bytes | int]
 Check = Callable[[float], Awaitable[bool]]
 """Checks the node within a timeout, and returns whether to use WAITAOF; see SafeConnection.open."""
+
+
+@dataclass(slots=True)
+class Committed:
+    """A script's reply, and the number of replicas that had confirmed it."""
+
+    reply: Reply
+    replicas_acked: int
+
+
+@dataclass(eq=False, slots=True)
+class PendingRequest:
+    """A script call that has not completed yet, and the future that its caller awaits.
+
+    Attributes:
+        head: see GroupCommit.commit.
+        deadline_s: the deadline in event loop time.
+        size_bytes: the size of the arguments, plus the size of the reply while that is unconfirmed.
+        sent: whether the store may have run the script.
+        held_from_s: the event loop time at which the reply arrived unconfirmed; otherwise None.
+    """
+
+    script: Script
+    keys: Sequence[str]
+    head: Callable[[], Args]
+    args: Args
+    deadline_s: float
+    future: asyncio.Future[Committed]
+    size_bytes: int
+    sent: bool = False
+    held_from_s: float | None = None
+
+    def answer(self, committed: Committed) -> None:
+        """Give the caller its reply, if it still waits."""
+        if not self.future.done():
+            self.future.set_result(committed)
+
+    def fail(self, error: DdqError | NotHereError) -> None:
+        """Give the caller an error, if it still waits."""
+        if not self.future.done():
+            self.future.set_exception(error)
 
 
 class Sources(IntEnum):
@@ -151,8 +195,8 @@ async def exchange(
     for request in batch:
         script, keys = request.script, request.keys
         is_cached = sources is Sources.NONE or (sources is Sources.ONCE and script.sha1 in cached)
-        head = ("EVALSHA", script.sha1) if is_cached else ("EVAL", script.source)
-        commands.append((*head, len(keys), *keys, *sent_arguments(request.args)))
+        run = ("EVALSHA", script.sha1) if is_cached else ("EVAL", script.source)
+        commands.append((*run, len(keys), *keys, *request.head(), *request.args))
         cached.add(script.sha1)
         request.sent = True
     try:

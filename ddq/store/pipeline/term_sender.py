@@ -15,11 +15,11 @@ import redis.exceptions
 from ddq.store.barrier import Answer, DataNodes, DurabilityLevel
 from ddq.store.connection import Connection
 from ddq.store.pipeline.barrier_wait import BarrierWait
-from ddq.store.pipeline.pending import PendingRequest
 from ddq.store.pipeline.sending import (
     RETRY_S,
     Check,
     DemotedError,
+    PendingRequest,
     Sender,
     Sent,
     Sources,

@@ -9,7 +9,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ddq.errors import StoreMalformed
-from ddq.store.pipeline.runner import Call, ScriptRunner, Steps
+from ddq.store.pipeline.runner import Call, ScriptRunner
+from ddq.store.pipeline.steps import Steps
 from ddq.store.schema.keys import ShardId
 from ddq.store.schema.records import pack_topic_policy
 from ddq.task import Topic

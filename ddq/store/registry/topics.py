@@ -14,8 +14,10 @@ from dataclasses import replace
 
 from ddq.entropy import Clock, Entropy
 from ddq.errors import (
+    DdqError,
     NotEnoughReplicas,
     RevisionMismatch,
+    RollbackDetected,
     StoreMalformed,
     StoreUnreachable,
     TopicNotFound,
@@ -23,11 +25,17 @@ from ddq.errors import (
 )
 from ddq.store.barrier import FAST, DurabilityLevel, strength
 from ddq.store.hints import GoneHint, Hint
+from ddq.store.pipeline.rollback import NOTHING, shard_scope
 from ddq.store.pipeline.runner import Call, ScriptRunner
-from ddq.store.registry.directory import TopicDirectory
-from ddq.store.registry.pages import READ_MAX_COUNT, RegistryPage, RegistryVersion
-from ddq.store.registry.shard_scripts import ShardScripts
+from ddq.store.registry.directory import (
+    READ_MAX_COUNT,
+    RegistryPage,
+    RegistryVersion,
+    TopicDirectory,
+)
 from ddq.store.registry.shard_settings import ShardAhead, ShardSettings
+from ddq.store.schema.errors import wrong_shard
+from ddq.store.schema.keys import ShardId
 from ddq.store.schema.records import (
     pack_document,
     printable,
@@ -54,6 +62,10 @@ def deleting_message(name: str) -> str:
     )
 
 
+class TopicGoneError(Exception):
+    """The topic was deleted. A new topic with the same name may exist."""
+
+
 class TopicRegistry:
     """Finds, creates and changes topics, and caches the last version that it read of each.
 
@@ -72,7 +84,6 @@ class TopicRegistry:
         auto_create: bool,
     ) -> None:
         self.directory = TopicDirectory(self)
-        self.scripts = ShardScripts(runner, self, shard_settings)
         self._runner = runner
         self.shard_settings = shard_settings
         self._clock = clock
@@ -109,7 +120,7 @@ class TopicRegistry:
             return record or b""
 
         soon_s = asyncio.get_running_loop().time() + LOOKUP_WAIT_S
-        needs_all = self._runner.needs_every_node
+        needs_all = self._runner.pool.needs_every_node
         if needs_all(self._runner.default) and call.durable and soon_s < call.deadline_s:
             try:
                 return await read(replace(call, deadline_s=soon_s))
@@ -137,7 +148,7 @@ class TopicRegistry:
         weaker topics, and tell other callers which node is missing.
         """
         args: list[str | int] = ["open", "", "", 0, ""]
-        if self._runner.needs_every_node(self._runner.default):
+        if self._runner.pool.needs_every_node(self._runner.default):
             soon_s = asyncio.get_running_loop().time() + ALL_REPLICAS_WAIT_S
             with suppress(*_UNCONFIRMED):
                 soon = replace(call, deadline_s=min(soon_s, call.deadline_s))
@@ -299,7 +310,78 @@ class TopicRegistry:
         )
         return updated
 
-    async def catch_up(self, topic: Topic, ahead: ShardAhead, call: Call) -> None:
+    async def refresh(
+        self,
+        topic: Topic,
+        index: int,
+        call: Call,
+        *,
+        by_name: bool,
+        while_deleting: bool,
+        confirms_deletion: bool,
+    ) -> Topic:
+        """Reload a topic that a shard has rejected, and bring the shard to the same revision.
+
+        Args:
+            by_name: True accepts whichever topic has this name now, as a producer expects after the
+                topic was deleted and recreated. Pass False if a script is meant for exactly this
+                topic and would harm a recreated topic.
+            while_deleting: accept a topic that is being deleted.
+            confirms_deletion: False trusts the master that the topic was deleted, without waiting
+                for replicas. If the default durability needs every node, a deletion cannot be
+                confirmed while a replica is down.
+
+        Raises:
+            TopicGoneError: the topic was deleted, and ``by_name`` is False.
+            TopicNotFound: the topic was deleted, or has no such shard.
+            TopicChanged: the topic has a different shard count now.
+        """
+        missing = TopicNotFound(f"topic {topic.name!r} does not exist")
+        if not confirms_deletion:
+            seen = await self.load(topic.name, replace(call, durable=False))
+            if seen is None or seen.deleting:
+                raise missing
+        current = await self.load(topic.name, call)
+        if not by_name and (current is None or current.uid != topic.uid):
+            raise TopicGoneError
+        if current is None or (current.deleting and not while_deleting):
+            raise missing
+        # Check before configuring, which would create the shard. Deleting a topic erases only the
+        # shards within its count, and a leftover shard would block reuse of the name.
+        if not index < current.shards == topic.shards:
+            raise wrong_shard(topic, index, current)
+        if ahead := await self.shard_settings.configure(current, ShardId(topic.name, index), call):
+            await self._catch_up(current, ahead, call)
+        return current
+
+    async def is_outdated(self, topic: Topic, index: int, error: DdqError, call: Call) -> bool:
+        """Return whether a script's error concerns only an earlier version of the topic."""
+        try:
+            if isinstance(error, RollbackDetected):
+                return await self._is_given_up(topic, index, call)
+            # The script did not run, so it could not notice a change to a weaker durability.
+            seen = await self.load(topic.name, replace(call, durable=False))
+        except DdqError:
+            return False
+        return seen is not None and seen.settings.durability != topic.settings.durability
+
+    async def _is_given_up(self, topic: Topic, index: int, call: Call) -> bool:
+        """Return whether the registry has lost this topic, and an operator has accepted the loss.
+
+        `ddq store accept-rollback` cannot find the shards of a topic that the registry has lost.
+        This query also makes the registry detect and record its own loss, which keeps a new process
+        from creating the topic again.
+        """
+        runner, level = self._runner, DurabilityLevel.of(topic.settings)
+        known = NOTHING
+        if level != FAST:
+            known = runner.ledger.confirmed.get(shard_scope(topic.uid, index), NOTHING)
+        _, record = await runner.run_registry(["get", topic.name, "", 0, ""], call, level)
+        return (
+            not record.startswith(topic.uid) and runner.registry_recovery > known.registry_recovery
+        )
+
+    async def _catch_up(self, topic: Topic, ahead: ShardAhead, call: Call) -> None:
         """Advance a topic's revision past a shard's, if the registry lost its last changes.
 
         Changes reach the registry before the shards. So if a shard is ahead and the registry's
@@ -356,16 +438,6 @@ class TopicRegistry:
     def _tag(self) -> bytes:
         """Return a random tag for one change of the registry."""
         return self._entropy.token(TAG_BYTES)
-
-    def rejection_covers_ms(self, name: str, store_ms: int) -> int:
-        """Return how far back a rejection that was recorded at ``store_ms`` covers other attempts.
-
-        Call this after the script has run, because running it may have reloaded the topic.
-        """
-        topic = self.known(name)
-        if topic is None:
-            return 0
-        return self._runner.request_memory_ms(topic, store_ms)
 
     async def accept_rollback(self, recovery: int, call: Call) -> None:
         """Accept that the registry has lost confirmed writes, so that it serves requests again."""

@@ -45,14 +45,14 @@ async def watch_store(
         on_look: called after each look with whether the store can be used.
     """
     watcher = _Watcher(store, health)
-    topology, nodes = store.router.topology, store.router.nodes
+    topology, nodes = store.pool.topology, store.pool.nodes
     # Separate tasks, so that a node that hangs in one check does not delay the others.
     async with asyncio.TaskGroup() as group:
         group.create_task(watcher.watch_requests(on_look), name="ddq store health")
         group.create_task(watcher.watch_settings(), name="ddq store settings")
         group.create_task(_watch_sickness(store), name="ddq sick nodes")
         group.create_task(migrate_all(store), name="ddq migrations")
-        group.create_task(store.router.safety.watch_replicas(), name="ddq safety of replicas")
+        group.create_task(store.pool.safety.watch_replicas(), name="ddq safety of replicas")
         if nodes.replicas_count:
             count = partial(count_missing_replicas, topology, nodes)
             group.create_task(_watch_nodes(store, "replica", count), name="ddq replicas")
@@ -117,8 +117,8 @@ class _Watcher:
     def _settings_interval_s(self) -> float:
         if not self._serving:
             return SETTINGS_RETRY_S
-        router = self._store.router
-        is_rejecting = router.single_node.rejection or router.safety.has_dangers
+        pool = self._store.pool
+        is_rejecting = pool.single_node.rejection or pool.safety.has_dangers
         return GUARD_RETRY_S if is_rejecting else SETTINGS_INTERVAL_S
 
     async def _try(self, check: Callable[[], Awaitable[None]]) -> None:
@@ -145,9 +145,7 @@ class _Watcher:
         self._findings = findings
         self._warn((*examination.risks, *examination.warnings))
         # The other shards of a Cluster still confirm writes.
-        may_serve = (
-            is_warning(self._store.settings) or self._store.router.topology.kind == "cluster"
-        )
+        may_serve = is_warning(self._store.settings) or self._store.pool.topology.kind == "cluster"
         is_ok = not any(each.fatal or not may_serve for each in findings)
         self._health.report("store settings", None if is_ok else "; ".join(map(str, findings)))
         if is_ok != self._settings_ok:
@@ -185,14 +183,14 @@ async def _watch_sickness(store: Store) -> None:
     known: set[Node] = set()
     while True:
         deadline_s = asyncio.get_running_loop().time() + NODES_INTERVAL_S
-        survey = await survey_store(store.router.topology, store.router.nodes, deadline_s)
+        survey = await survey_store(store.pool.topology, store.pool.nodes, deadline_s)
         known.update(survey.infos, survey.sick)
         for node in known:
             found = survey.sick[node].sickness if node in survey.sick else None
             for sickness in Sickness:
                 store.metrics.node_sick.labels(str(node), sickness.value).set(sickness is found)
         # An idle store without replicas gets almost no commands, and its errors reach the callers.
-        has_replicas = store.router.nodes.replicas_count > 0
+        has_replicas = store.pool.nodes.replicas_count > 0
         await asyncio.sleep(SICKNESS_INTERVAL_S if has_replicas else SETTINGS_INTERVAL_S)
 
 

@@ -81,7 +81,7 @@ async def working_store(
 @contextlib.asynccontextmanager
 async def _watched(store: Store) -> AsyncIterator[None]:
     """Watch for failovers while the block runs."""
-    watch = asyncio.create_task(store.router.topology.run(), name="ddq topology")
+    watch = asyncio.create_task(store.pool.topology.run(), name="ddq topology")
     watch.add_done_callback(_end_loudly)
     try:
         yield
@@ -199,25 +199,25 @@ async def _check_settings(store: Store, url: StoreUrl, warned: set[Finding]) -> 
         {"store": url, "findings": said},
     )
     # A connection checks only its own master, and the first request must not come before this.
-    await store.router.safety.read_replicas()
+    await store.pool.safety.read_replicas()
     return False
 
 
 async def examine_store(store: Store) -> Examination:
-    """Check the store's settings, and tell the router of a replica that it does not expect.
+    """Check the store's settings, and tell the connection pool of an unexpected replica.
 
     Raises:
         StoreUnreachable: no master can be asked.
     """
     deadline_s = store_call(store).deadline_s
-    router, settings = store.router, store.settings
-    examination = await examine(router.topology, router.nodes, settings, deadline_s)
+    pool, settings = store.pool, store.settings
+    examination = await examine(pool.topology, pool.nodes, settings, deadline_s)
     unlisted = next((each for each in examination.findings if each.where == "data_nodes"), None)
-    if unlisted is not None and not router.nodes.replicas_count:
+    if unlisted is not None and not pool.nodes.replicas_count:
         # After a failover the new master shows no sign of the replicas seen here.
-        router.single_node.reject(str(unlisted))
+        pool.single_node.reject(str(unlisted))
     elif not examination.masters_away:
-        router.single_node.note_no_replica(asyncio.get_running_loop().time())
+        pool.single_node.note_no_replica(asyncio.get_running_loop().time())
     return examination
 
 

@@ -7,16 +7,15 @@ from dataclasses import dataclass
 
 from ddq.config import Settings
 from ddq.entropy import Clock, Entropy, SystemClock, SystemEntropy
-from ddq.store.barrier import DataNodes, DurabilityLevel
+from ddq.store.barrier import DataNodes, durability_level
 from ddq.store.hints import HintFeed
 from ddq.store.jobstore import JobStore
 from ddq.store.migration import Migrator
 from ddq.store.operator_api import OperatorApi
-from ddq.store.pipeline.router import Router
+from ddq.store.pipeline.pool import ConnectionPool
 from ddq.store.pipeline.runner import ScriptRunner
 from ddq.store.recovery_api import RecoveryApi
 from ddq.store.registry.directory import TopicDirectory
-from ddq.store.registry.shard_scripts import ShardScripts
 from ddq.store.registry.shard_settings import ShardSettings
 from ddq.store.registry.topics import TopicRegistry
 from ddq.store.scheduler_api import SchedulerApi
@@ -32,7 +31,7 @@ class Store:
 
     topics: TopicRegistry
     shard_settings: ShardSettings
-    scripts: ShardScripts
+    scripts: ScriptRunner
     directory: TopicDirectory
     jobs: JobStore
     scheduler_api: SchedulerApi
@@ -43,13 +42,13 @@ class Store:
     settings: Settings
     clock: Clock
     entropy: Entropy
-    router: Router
+    pool: ConnectionPool
     metrics: Metrics
 
     async def close(self) -> None:
         """End the connections; requests that still wait get StoreUnreachable."""
         await self.migrator.close()
-        await self.router.close()
+        await self.pool.close()
 
 
 def open_store(
@@ -74,36 +73,34 @@ def open_store(
     clock = clock or SystemClock()
     entropy = entropy or SystemEntropy()
     scripts = scripts or default_scripts()
-    router = Router(topology, settings, DataNodes.parse(settings.data_nodes), metrics)
-    durability = Durability[settings.durability.upper()]
-    default = DurabilityLevel(durability, settings.fsync and durability is not Durability.FAST)
-    runner = ScriptRunner(router, default, scripts, settings, clock, entropy, metrics)
+    pool = ConnectionPool(topology, settings, DataNodes.parse(settings.data_nodes), metrics)
+    default = durability_level(Durability[settings.durability.upper()], settings.fsync)
+    runner = ScriptRunner(pool, default, scripts, settings, clock, entropy, metrics)
     migrator = Migrator(runner, settings)
     runner.on_old_format = migrator.require_current
     shard_settings = ShardSettings(runner)
     topics = TopicRegistry(
         runner, shard_settings, clock, entropy, auto_create=settings.auto_create_topics
     )
+    runner.topics = topics
     hints = HintFeed(topology)
     hints.listen(topics.on_hint)
-    shard_scripts = topics.scripts
-    directory = topics.directory
-    jobs = JobStore(topics, shard_scripts, entropy, metrics)
+    jobs = JobStore(topics, runner, entropy, metrics)
     jobs.result_budget_bytes = settings.result_budget_bytes
     return Store(
         topics=topics,
         shard_settings=shard_settings,
-        scripts=shard_scripts,
-        directory=directory,
+        scripts=runner,
+        directory=topics.directory,
         jobs=jobs,
-        scheduler_api=SchedulerApi(shard_scripts, entropy, settings),
-        operator_api=OperatorApi(topics, shard_scripts, settings),
-        recovery_api=RecoveryApi(topics, shard_scripts, clock),
+        scheduler_api=SchedulerApi(runner, entropy, settings),
+        operator_api=OperatorApi(topics, runner, settings),
+        recovery_api=RecoveryApi(topics, runner, clock),
         migrator=migrator,
         hints=hints,
         settings=settings,
         clock=clock,
         entropy=entropy,
-        router=router,
+        pool=pool,
         metrics=metrics,
     )

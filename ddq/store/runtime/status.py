@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from ddq.errors import DdqError
 from ddq.store.barrier import FAST, DurabilityLevel
-from ddq.store.pipeline.router import Router
+from ddq.store.pipeline.pool import ConnectionPool
 from ddq.store.runtime.checks.queries import query
 from ddq.store.runtime.checks.sick_nodes import SURVEY_TIMEOUT_S, survey_nodes, survey_store
 from ddq.store.sickness import Diagnosis
@@ -68,7 +68,7 @@ class StoreStatus:
 
 
 async def store_status(
-    router: Router, deadline_s: float, *, limit: int, after: str = ""
+    pool: ConnectionPool, deadline_s: float, *, limit: int, after: str = ""
 ) -> StoreStatus:
     """Ask the topology for its nodes; a node that does not answer is named with the reason.
 
@@ -80,13 +80,13 @@ async def store_status(
     connections = [
         ConnectionStatus(
             node, level, connection.unconfirmed_count,
-            (level != FAST and router.safety.rejection(node))
+            (level != FAST and pool.safety.rejection(node))
             or connection.sender.unconfirmed_because,
         )
-        for (node, level), connection in router.connections().items()
+        for (node, level), connection in pool.connections.items()
     ]  # fmt: skip
     connections.sort(key=lambda each: (each.node, each.level.mode, each.level.fsync))
-    topology, call_deadline_s = router.topology, deadline_s
+    topology, call_deadline_s = pool.topology, deadline_s
     deadline_s = min(deadline_s, asyncio.get_running_loop().time() + ANSWER_TIMEOUT_S)
     error, nodes = "", list[Node]()
     try:
@@ -114,24 +114,24 @@ async def store_status(
         topology.kind,
         tuple(masters),
         tuple(connections),
-        router.nodes.count,
+        pool.nodes.count,
         error,
         len(nodes) > limit,
-        await _sick_nodes(router, masters, call_deadline_s),
+        await _sick_nodes(pool, masters, call_deadline_s),
     )
 
 
 async def _sick_nodes(
-    router: Router, masters: list[MasterStatus], deadline_s: float
+    pool: ConnectionPool, masters: list[MasterStatus], deadline_s: float
 ) -> Mapping[Node, Diagnosis]:
     now_s = asyncio.get_running_loop().time()
     # A node that hangs must leave time for the response.
     end_s = min(now_s + SURVEY_TIMEOUT_S, (now_s + deadline_s) / 2)
-    if router.topology.kind == "sentinel":
-        return (await survey_store(router.topology, router.nodes, end_s)).sick
+    if pool.topology.kind == "sentinel":
+        return (await survey_store(pool.topology, pool.nodes, end_s)).sick
     nodes = [each.node for each in masters if not each.error]
     nodes += [replica.node for each in masters for replica in each.replicas]
-    return (await survey_nodes(router.topology, nodes, end_s)).sick
+    return (await survey_nodes(pool.topology, nodes, end_s)).sick
 
 
 async def _memory(topology: Topology, node: Node, deadline_s: float) -> tuple[int, int]:

@@ -20,7 +20,6 @@ from ddq.store.schema.records import (
 )
 from ddq.store.schema.types import (
     Changed,
-    Enqueued,
     Leased,
     ResultSettled,
     ResultSettlement,
@@ -30,10 +29,8 @@ from ddq.store.schema.types import (
 )
 from ddq.task import (
     NO_OVERRIDES,
-    STATES,
     NewTask,
     OnConflict,
-    Outcome,
     Receipt,
     RetryOverrides,
     RetryPolicy,
@@ -42,7 +39,6 @@ from ddq.task import (
 )
 
 Args = list[str | bytes | int]
-Refuse = Callable[[NewTask, Any], Outcome[Enqueued]]
 
 _DEFAULTS = tuple(NewTask._field_defaults.values())
 """The last fields of a plain task. Any other value there needs the full path."""
@@ -129,27 +125,6 @@ def _full_task_arguments(task: NewTask, of_topic: RetryPolicy) -> Args:
     return [pack_id(task.id), _when(task.schedule), digest, extra, content]
 
 
-def enqueue_outcomes(
-    tasks: Iterable[NewTask], results: Iterable[Any], receipt: Receipt, refuse: Refuse
-) -> list[Outcome[Enqueued]]:
-    """Return the outcome of each task that the script has answered for.
-
-    Args:
-        results: what the script returned, for the first tasks or for all of them.
-        refuse: the outcome of a task that is not in the store.
-    """
-    outcomes = []
-    for task, result in zip(tasks, results, strict=False):
-        status, state, revision, incarnation, due_ms = result
-        if status in (b"CREATED", b"EXISTS"):
-            created = status == b"CREATED"
-            value = Enqueued(task.id, created, STATES[state], revision, incarnation, due_ms)
-            outcomes.append(Outcome(value, None, receipt))
-        else:
-            outcomes.append(refuse(task, result))
-    return outcomes
-
-
 def leases_of_rows(
     rows: Iterable[Sequence[Any]],
     topic: str,
@@ -191,30 +166,6 @@ def settlement_arguments(items: Sequence[Settlement]) -> Args:
     for task_id, item in zip(pack_ids([item.id for item in items]), items, strict=True):
         args += (task_id, item.token)
     return args
-
-
-def settled_outcomes(
-    items: Iterable[Settlement],
-    results: Iterable[Any],
-    state: TaskState,
-    receipt: Receipt,
-    refuse: Callable[[Settlement, Any], Outcome[Changed]],
-) -> list[Outcome[Changed]]:
-    """Return the outcome of each task that the script has answered for.
-
-    Args:
-        results: what the script returned, for the first tasks or for all of them.
-        state: of a task after the transition.
-        refuse: the outcome of a task that did not change.
-    """
-    outcomes = []
-    for item, result in zip(items, results, strict=False):
-        status, revision = result
-        if status == b"OK":
-            outcomes.append(Outcome(Changed(state, revision), None, receipt))
-        else:
-            outcomes.append(refuse(item, result))
-    return outcomes
 
 
 def result_arguments(items: Sequence[Settlement | ResultSettlement]) -> Args:

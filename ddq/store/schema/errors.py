@@ -6,17 +6,21 @@ import re
 
 import redis.exceptions
 
+from ddq.durations import moment_text
 from ddq.errors import (
     FUNCTION,
     OVERSIZED,
     SAME_CONTENT,
     SUCCESSOR_REMOVED,
+    ClockUnsafe,
     DdqError,
     FieldViolation,
     InvalidArgument,
     LeaseLost,
     NotEnoughReplicas,
+    RequestExpired,
     RevisionMismatch,
+    RollbackDetected,
     SnoozeLimit,
     StoreFull,
     StoreMalformed,
@@ -27,7 +31,9 @@ from ddq.errors import (
     TaskNotDead,
     TaskNotFound,
     TaskReady,
+    TopicChanged,
     TopicFull,
+    TopicNotFound,
     WriteOutcomeUnknown,
     WrongFunction,
 )
@@ -94,6 +100,60 @@ def store_error(script: Script, error: redis.exceptions.RedisError) -> DdqError:
     if found := _MALFORMED.search(text):
         return StoreMalformed(malformed_text(found[1]))
     return StoreMalformed(f"script {script.name} failed in the store: {text}")
+
+
+_CALL_REFUSALS: dict[bytes, tuple[type[DdqError], str]] = {
+    b"MALFORMED": (StoreMalformed, malformed_text("{detail}")),
+    b"FORMAT": (StoreMalformed, "{detail}, which this ddq does not know; use a newer ddq"),
+    b"ROLLBACK": (
+        RollbackDetected,
+        (
+            "the store has lost writes that it had confirmed ({detail}); find out why, "
+            "then resume service with: ddq store accept-rollback"
+        ),
+    ),
+    b"CLOCK_UNSAFE": (
+        ClockUnsafe,
+        (
+            "the clocks differ by too much ({detail}); synchronize the store's and ddq's hosts "
+            "with NTP"
+        ),
+    ),
+    b"REQUEST_EXPIRED": (
+        RequestExpired,
+        (
+            "the request reached the store after its not_after time (by default, its "
+            "deadline); it had no effect"
+        ),
+    ),
+    b"TOPIC_DELETING": (TopicNotFound, "topic {topic!r} is being deleted"),
+}
+
+
+def refusal(status: bytes, detail: bytes = b"", topic: str = "", store_ms: int = 0) -> DdqError:
+    """Return the error for a status with which a script rejects the whole call.
+
+    Args:
+        store_ms: the store's time when the script ran. A client whose request expired can tell from
+            it whether its own clock is wrong.
+    """
+    kind, message = _CALL_REFUSALS[status]
+    text = detail.decode(errors="replace")
+    if kind is ClockUnsafe:
+        # Lua cannot format dates, so convert the script's Unix times here.
+        text = re.sub(r"(\d+) ms", lambda found: moment_text(int(found[1])), text)
+    metadata = {"store_time_ms": str(store_ms)} if kind is RequestExpired else {}
+    return kind(message.format(detail=text, topic=topic), metadata=metadata)
+
+
+def wrong_shard(asked: Topic, index: int, current: Topic) -> TopicChanged | TopicNotFound:
+    """Return the error for a shard that the current version of a topic does not have."""
+    if current.shards != asked.shards:
+        return TopicChanged(
+            f"topic {asked.name!r} was recreated with another number of shards during this request"
+        )
+    # A scheduler may still refer to a shard of a deleted topic that had the same name.
+    return TopicNotFound(f"topic {asked.name!r} has no shard {index}")
 
 
 _REFUSALS: dict[str, tuple[type[DdqError], str]] = {

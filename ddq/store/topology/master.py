@@ -127,9 +127,11 @@ class MasterConnection:
                 self._on_role(False)
             await self.close()
             raise
-        if any(isinstance(reply, Exception) and is_from_replica(reply) for reply in replies):
-            self._on_role(False)
-            await self.close()
+        for reply in replies:
+            if isinstance(reply, Exception) and is_from_replica(reply):
+                self._on_role(False)
+                await self.close()
+                break
         return replies
 
     async def _send_without_role(

@@ -1,4 +1,9 @@
-"""Topology of a store with one address: a server, a primary endpoint, or the embedded store."""
+"""Topology of a store with one address: a server, a primary endpoint, or the embedded store.
+
+Changing a DNS name or a Kubernetes Service affects only new connections. The old primary may keep
+running as a master, so an open connection shows no sign of the change. Servers are told apart by
+the run id in INFO.
+"""
 
 from __future__ import annotations
 
@@ -6,13 +11,14 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 
 from redis.asyncio.connection import AbstractConnection
 
 from ddq.errors import StoreUnreachable
 from ddq.store.connection import Command, Connection, NotSentError, RedisConnection, Reply
 from ddq.store.topology.base import Listener, Redirect, Replica, SentinelSettings
-from ddq.store.topology.endpoint import Destination, EndpointConnection
+from ddq.store.topology.info import info_fields
 from ddq.store.topology.master import OPEN_TIMEOUT_S, MasterConnection, ask_role
 from ddq.store.topology.node import Node
 
@@ -22,6 +28,25 @@ CHECK_INTERVAL_S = 5.0
 """How often to open a new connection to check which server the address points to."""
 CHECK_GAP_S = 1.0
 """The minimum time between two checks. Failed requests trigger checks up to this rate."""
+INFO_SERVER = ("INFO", "server")
+
+
+@dataclass(frozen=True, slots=True)
+class Destination:
+    """The server that a new connection reached.
+
+    Attributes:
+        run_id: empty if the server does not report one.
+        at_s: when the connection was opened, in the event loop's time.
+    """
+
+    run_id: str = ""
+    at_s: float = float("-inf")
+
+    def replaces(self, other: Destination) -> bool:
+        """Return whether this connection was opened later and reached a different server."""
+        known = bool(self.run_id and other.run_id)
+        return known and self.run_id != other.run_id and self.at_s > other.at_s
 
 
 class SingleTopology:
@@ -41,9 +66,10 @@ class SingleTopology:
         self._node = node
         self._make = make
         self._was_replica = False
-        self._replaced = asyncio.Event()
+        self.replaced = asyncio.Event()
         """Set when the address points to a different master than before."""
-        self._destination = Destination()
+        self.destination = Destination()
+        """The master that the address pointed to at the last check."""
         self._suspected = asyncio.Event()
 
     async def node_of(self, key: str, deadline_s: float) -> Node:  # noqa: ARG002 - see Topology
@@ -86,7 +112,7 @@ class SingleTopology:
         """See Topology.connect."""
         wire: Connection = RedisConnection(self._make)
         if self._can_move:
-            wire = EndpointConnection(wire, lambda: self._destination, self._replaced.set)
+            wire = EndpointConnection(wire, self)
         return MasterConnection(wire, node, self._note_role)
 
     @property
@@ -96,7 +122,7 @@ class SingleTopology:
 
     def _note_role(self, is_master: bool) -> None:
         if is_master and self._was_replica:
-            self._replaced.set()
+            self.replaced.set()
         self._was_replica = not is_master
 
     def look_at(self, node: Node) -> Connection:
@@ -118,7 +144,7 @@ class SingleTopology:
 
     async def subscriber(self, deadline_s: float) -> AbstractConnection:  # noqa: ARG002
         """See Topology.subscriber."""
-        self._replaced.clear()
+        self.replaced.clear()
         return self._make()
 
     async def watch_hints(self, on_loss: Callable[[], None]) -> None:  # noqa: ARG002
@@ -127,7 +153,7 @@ class SingleTopology:
         A subscription stays open when its master is demoted, but then receives hints only while
         that node replicates from the new master. So it is replaced when the master changes.
         """
-        await self._replaced.wait()
+        await self.replaced.wait()
 
     async def run(self) -> None:
         """See Topology.run."""
@@ -143,7 +169,7 @@ class SingleTopology:
 
     async def _check_destination(self) -> None:
         """Record the server that a new connection reaches, if that is a master."""
-        connection = EndpointConnection(RedisConnection(self._make))
+        connection = EndpointConnection(RedisConnection(self._make), self)
         try:
             await ask_role(connection, self._node, OPEN_TIMEOUT_S)
             found = connection.destination or Destination()
@@ -153,17 +179,47 @@ class SingleTopology:
             return
         finally:
             await connection.close()
-        if found.replaces(self._destination):
+        if found.replaces(self.destination):
             log.info(
                 "the store's address %(node)s now points to a different or restarted server; "
                 "reconnecting",
                 {"node": self._node},
             )
-            self._replaced.set()
-        self._destination = found
+            self.replaced.set()
+        self.destination = found
 
     async def close(self) -> None:
         """See Topology.close."""
+
+
+class EndpointConnection:
+    """A Connection that closes itself once its address points to a different server."""
+
+    def __init__(self, inner: Connection, topology: SingleTopology) -> None:
+        self._inner = inner
+        self._topology = topology
+        self.destination: Destination | None = None
+        """The server that this connection reached; None while the connection is closed."""
+
+    async def send(self, commands: Sequence[Command], timeout_s: float) -> list[Reply]:
+        """See Connection.send; the caller must call ``close`` after a failed send."""
+        if self.destination is None:
+            at_s = asyncio.get_running_loop().time()
+            *replies, info = await self._inner.send([*commands, INFO_SERVER], timeout_s)
+            self.destination = Destination(info_fields(info).get("run_id", ""), at_s)
+            return replies
+        if self._topology.destination.replaces(self.destination):
+            # Raise an error instead of reconnecting silently. WAIT on a new connection would not
+            # cover the unconfirmed writes of this connection.
+            await self.close()
+            self._topology.replaced.set()
+            raise NotSentError("the store's address now points to a different server")
+        return await self._inner.send(commands, timeout_s)
+
+    async def close(self) -> None:
+        """See Connection.close."""
+        self.destination = None
+        await self._inner.close()
 
 
 class UnreachableConnection:

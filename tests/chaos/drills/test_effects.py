@@ -38,7 +38,7 @@ EMPTIED_ACTIONS = [
     (Loop.REPLICA_SETTINGS, "store.pipeline.safety.Safety._record", nothing),
     (Loop.SENTINEL_CHECK, "telemetry.metrics.Gauge.set", nothing),
     (Loop.SETTINGS_CHECK, "telemetry.health.Health.report", nothing),
-    (Loop.ENDPOINT, "store.topology.endpoint.Destination.replaces", nothing),
+    (Loop.ENDPOINT, "store.topology.single.Destination.replaces", nothing),
     (Loop.SLOTS, "store.topology.ClusterTopology._adopt", nothing),
     (Loop.LINKS, "store.hints.HintFeed._deliver", nothing),
     (Loop.WORKER_COUNT, "scheduler.worker_gauges.WorkerGauges._show", nothing),

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from ddq import errors
-from ddq.store.pipeline.router import SlotMovingError
+from ddq.store.pipeline.pool import SlotMovingError
 from ddq.store.scheduler_api import Moved
 from ddq.store.schema.keys import ShardId
 from tests.scheduler.simulation import simulation

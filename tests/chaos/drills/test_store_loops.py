@@ -39,7 +39,7 @@ def test_a_failed_search_for_the_leader_of_a_term_is_retried(count, engine):
 @pytest.mark.parametrize("error", OF_CONNECTIONS)
 def test_a_failover_during_the_errors_is_noticed_without_an_event(error, engine):
     async def drill(stage):
-        topology, changed = stage.open().router.topology, asyncio.Event()
+        topology, changed = stage.open().pool.topology, asyncio.Event()
         topology.on_change(lambda *_: changed.set())
         stage.start(topology.run())
         await stage.wire.sent(command("SUBSCRIBE"))

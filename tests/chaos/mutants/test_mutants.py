@@ -35,7 +35,7 @@ from ddq.server.delivery.notifier import ReadyNotifier
 from ddq.store.pipeline import runner
 from ddq.store.pipeline.every_node_sender import EveryNodeSender
 from ddq.store.pipeline.group_commit import GroupCommit
-from ddq.store.pipeline.rollback import Ledgers
+from ddq.store.pipeline.runner import ScriptRunner
 from ddq.store.pipeline.term_sender import TermSender
 from ddq.store.schema.scripts import load_scripts
 from ddq.store.topology.sentinel import SentinelTopology
@@ -73,7 +73,7 @@ def test_a_mutation_changes_something_while_it_is_applied() -> None:
             Group.can_start,
             NodeState.sickness,
             TermSender._confirms,
-            Ledgers.current,
+            ScriptRunner.ledger,
             Client.ack_all,
             handlers.raised,
             handlers.STOPPED,

@@ -10,7 +10,7 @@ from chaos.simulation.plan import Fault, Plan, Round
 from chaos.simulation.run import BOUNDS, play
 from chaos.simulation.setup import Setup
 from ddq.store.pipeline.group_commit import GroupCommit
-from ddq.store.pipeline.pending import Committed
+from ddq.store.pipeline.sending import Committed
 
 pytestmark = pytest.mark.long
 

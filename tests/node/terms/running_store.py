@@ -11,6 +11,7 @@ from chaos.simulation.store.valkey import Folder
 from chaos.simulation.world import World, simulated
 from ddq.errors import DdqError
 from ddq.store.barrier import DurabilityLevel
+from ddq.store.pipeline.runner import Call
 from ddq.task import Durability
 from tests.support.store import WRITE
 
@@ -76,12 +77,12 @@ class RunningStore:
 
     async def _write(self, name):
         store, loop = self.world.open_store(), self.world.loop
-        loop.current.start(store.router.topology.run())
+        loop.current.start(store.pool.topology.run())
         script, barrier = WRITE, DurabilityLevel(Durability.QUORUM)
         while True:
             with suppress(DdqError):
                 key, end_s = f"{name} {loop.now_s}", loop.now_s + self._deadline_s
-                await store.router.route(script, [key], [], end_s, barrier)
+                await store.scripts.route(script, [key], [], Call(end_s), barrier)
                 self._confirmed.append(key)
                 self._confirmed_s = loop.now_s
             await asyncio.sleep(TICK_S)

@@ -179,7 +179,7 @@ async def running(folder, *, kind=Site, **options):
         return all([(await site.stamp(node)).get("members") for node in site.data])
 
     await site.start()
-    watch = asyncio.create_task(site.store.router.topology.run())
+    watch = asyncio.create_task(site.store.pool.topology.run())
     try:
         await site.until(have_stamps, PATIENCE_S, "the store has no terms", 0.1)
         await site.until_written(3)

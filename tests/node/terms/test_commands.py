@@ -307,7 +307,7 @@ async def test_the_calls_grow_with_every_script(start, monkeypatch):
         reserved = unpack_topic(queue.name, await topics.reserve(topic, document, call()))
         keys = [*queue.shard.keys, *(f"{key}:staged" for key in queue.shard.keys)]
         arguments = [reserved.uid, reserved.revision, 0, *["EXISTS", 0] * len(queue.shard.keys)]
-        await queue.store.router.route(scripts["restore"], keys, arguments, call().deadline_s, FAST)
+        await queue.store.scripts.route(scripts["restore"], keys, arguments, call(), FAST)
     assert (stuck, scripts.keys() - grown) == (set(), set())
 
 

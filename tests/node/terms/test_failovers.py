@@ -117,7 +117,7 @@ async def test_a_cold_start_names_the_missing_host_and_can_be_overridden(tmp_pat
         waiting = f"the store waits for {complete.address}, which"
         await site.until_rejected(waiting)
         with pytest.raises(StoreUnreachable, match=waiting):
-            await site.store.router.topology.masters(asyncio.get_running_loop().time())
+            await site.store.pool.topology.masters(asyncio.get_running_loop().time())
         status, said = await site.ddq("store", "check")
         assert status
         assert waiting in said

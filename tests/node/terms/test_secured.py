@@ -72,7 +72,7 @@ class Secured(Site):
             await self.until_written()
         await self.restart(master)
         await self.assert_whole()
-        assert self.store.router.has_terms
+        assert self.store.pool.has_terms
 
     def assert_no_password_is_logged(self):
         for node in self.nodes:

@@ -4,11 +4,11 @@
 -- Calls act(task) for one batch of dead tasks. The script's arguments are the request_id, the batch size and
 -- optional task ids; without ids, all dead tasks are processed. The request's progress is stored under `kind`,
 -- and each id that was processed under `done_kind`.
--- Returns {tasks processed, done, {status} per id}, or nil and the rejection to reply with.
+-- Returns the rejection to reply with; or nil, {tasks processed, done}, and {status} per id.
 local function each_dead(kind, done_kind, act)
   local request_id, limit = ARGV[ARGS + 1], tonumber(ARGV[ARGS + 2])
   local walk, problem = recall_walk(kind, request_id, DEAD)
-  if not walk then return nil, problem end
+  if not walk then return problem end
 
   local acted, done, results = 0, 1, {}
   if #ARGV > ARGS + 2 then
@@ -54,6 +54,6 @@ local function each_dead(kind, done_kind, act)
     end
   end
   remember_walk(kind, request_id, walk)
-  return { acted, done, results }
+  return nil, { acted, done }, results
 end
 

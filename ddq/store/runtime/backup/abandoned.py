@@ -61,7 +61,7 @@ async def find_remains(store: Store, topics: Sequence[Topic], names: Sequence[st
     async with sender(store) as send:
         entries = await read_entries(send, (each.name for each in topics if each.deleting))
     keys: dict[ShardId, set[bytes]] = {}
-    for node in await store.router.topology.masters(operator_call(store).deadline_s):
+    for node in await store.pool.topology.masters(operator_call(store).deadline_s):
         async for key in _temporary_keys(store, node):
             found = _TEMPORARY_KEY.fullmatch(key)
             shard = ShardId.parse(found[1].decode()) if found else None
@@ -72,7 +72,7 @@ async def find_remains(store: Store, topics: Sequence[Topic], names: Sequence[st
 
 
 async def _temporary_keys(store: Store, node: Node) -> AsyncIterator[bytes]:
-    connection, cursor = store.router.topology.connect(node), b"0"
+    connection, cursor = store.pool.topology.connect(node), b"0"
     try:
         while True:
             command = ("SCAN", cursor, "MATCH", "ddq:restoring:*", "COUNT", _SCAN_COUNT)

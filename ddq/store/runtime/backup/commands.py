@@ -18,7 +18,7 @@ from ddq.errors import (
     StoreUnreachable,
 )
 from ddq.store.connection import Command, Connection, NotSentError, Reply, ReplyLostError
-from ddq.store.pipeline.router import MIGRATION_PAUSE_S
+from ddq.store.pipeline.pool import MIGRATION_PAUSE_S
 from ddq.store.reply_errors import error_code
 from ddq.store.runtime.open import Store
 from ddq.store.schema.errors import NOT_HERE
@@ -82,7 +82,7 @@ def shard_timeout_s(store: Store) -> float:
 @asynccontextmanager
 async def sender(store: Store) -> AsyncIterator[Send]:
     """Yield a Send that follows a Cluster's redirects; its commands must be safe to send twice."""
-    topology, loop = store.router.topology, asyncio.get_running_loop()
+    topology, loop = store.pool.topology, asyncio.get_running_loop()
     timeout_s = shard_timeout_s(store)
     connections: dict[Node, Connection] = {}
 

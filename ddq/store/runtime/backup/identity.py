@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pydantic import BaseModel, ValidationError
 
 from ddq.errors import StoreMalformed
-from ddq.store.registry.pages import READ_MAX_COUNT
+from ddq.store.registry.directory import READ_MAX_COUNT
 from ddq.store.runtime.backup.archive import Origin, SavedTopic
 from ddq.store.runtime.backup.commands import Send, checked
 from ddq.store.schema.keys import TOPICS, TOPICS_CONFIRMED, ShardId

@@ -52,7 +52,7 @@ async def snapshot_in_use(
     Args:
         warnings: gets a line if a large shard had to be read on a master that has replicas.
     """
-    shard, topology = ShardId(topic.name, index), store.router.topology
+    shard, topology = ShardId(topic.name, index), store.pool.topology
     if await _estimate_bytes(send, shard) < LARGE_BYTES or not await replica_count(send, shard):
         return await take_snapshot(send, topic, index)
     master = await topology.node_of(shard.keys[0], operator_call(store).deadline_s)
@@ -98,7 +98,7 @@ class _Replica:
 
     def __init__(self, store: Store, node: Node) -> None:
         self._node = node
-        self._connection: Connection = store.router.topology.look_at(node)
+        self._connection: Connection = store.pool.topology.look_at(node)
         self._timeout_s = shard_timeout_s(store)
 
     async def catch_up(self, to_master: Send, shard: ShardId) -> None:

@@ -107,7 +107,7 @@ class Replicas:
 
     async def _master(self, shard: ShardId) -> Node:
         deadline_s = operator_call(self._store).deadline_s
-        return await self._store.router.topology.node_of(shard.keys[0], deadline_s)
+        return await self._store.pool.topology.node_of(shard.keys[0], deadline_s)
 
     def _warn(self, warning: str) -> None:
         if warning not in self._warnings:

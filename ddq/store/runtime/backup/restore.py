@@ -209,8 +209,8 @@ class _Restore:
             keys, arguments = each.installation(
                 reserved.uid, reserved.revision, discard_leftovers=self.options.discard_leftovers
             )
-            committed = await self.store.router.route(
-                default_scripts()["restore"], keys, arguments, self._call().deadline_s, level
+            committed = await self.store.scripts.route(
+                default_scripts()["restore"], keys, arguments, self._call(), level
             )
             if error := installation_error(each.shard, committed.reply[0]):
                 current = await registry.record(name, self._call())

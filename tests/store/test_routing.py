@@ -1,4 +1,4 @@
-"""The router, where a Cluster's slot is on its way from one master to another."""
+"""Routing, while a Cluster's slot is on its way from one master to another."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ import pytest
 import redis.exceptions
 
 from ddq.config import Settings
-from ddq.store.barrier import DataNodes
 from ddq.store.connection import Command, Reply
-from ddq.store.pipeline.router import Router, SlotMovingError
+from ddq.store.pipeline.pool import SlotMovingError
+from ddq.store.pipeline.runner import Call
+from ddq.store.runtime.open import open_store
 from ddq.store.schema.keys import ShardId
 from ddq.store.schema.scripts import default_scripts
 from ddq.store.topology import Node
-from ddq.telemetry.metrics import null_metrics
 from tests.stateful.virtual import run_virtually
 from tests.support.queue import error_of
 
@@ -64,12 +64,14 @@ class MovingSlot:
 async def run(topology: Any, **options: Any) -> float:
     """Runs one script; returns when its reply came."""
     scripts = default_scripts()
-    router = Router(topology, Settings(), DataNodes.parse(""), null_metrics())
+    store = open_store(topology, Settings())
     try:
-        await router.route(scripts["get"], ShardId("a", 0).keys, [], DEADLINE_S, **options)
+        await store.scripts.route(
+            scripts["get"], ShardId("a", 0).keys, [], Call(DEADLINE_S, **options)
+        )
         return asyncio.get_running_loop().time()
     finally:
-        await router.close()
+        await store.close()
 
 
 def test_a_slot_that_moves_is_waited_for() -> None:

@@ -1,4 +1,4 @@
-"""The router's table of connections: bounded, and no open connection is missing in it."""
+"""The pool's table of connections: bounded, and no open connection is missing in it."""
 
 from __future__ import annotations
 
@@ -13,11 +13,12 @@ from hypothesis import strategies as st
 
 from ddq.config import Settings
 from ddq.errors import DdqError, StoreUnreachable
-from ddq.store.barrier import FAST, DataNodes, DurabilityLevel
+from ddq.store.barrier import FAST, DurabilityLevel
 from ddq.store.connection import Command, Reply
 from ddq.store.pipeline.group_commit import PIPELINE_MAX_COUNT
-from ddq.store.pipeline.pending import Committed, UnconfirmedReplies
-from ddq.store.pipeline.router import Router
+from ddq.store.pipeline.runner import Call
+from ddq.store.pipeline.sending import Committed
+from ddq.store.runtime.open import open_store
 from ddq.store.schema.scripts import default_scripts
 from ddq.store.topology import Node
 from ddq.task import Durability
@@ -54,14 +55,14 @@ class FakeTopology:
         self.master = NODES[0]
         self.made: list[FakeConnection] = []
         self.free = asyncio.Event()
-        self._listener: Callable[[Node, str], None]
+        self._listeners: list[Callable[[Node, str], None]] = []
 
     @property
     def open(self) -> list[FakeConnection]:
         return [connection for connection in self.made if connection.open]
 
     def on_change(self, listener: Callable[[Node, str], None]) -> None:
-        self._listener = listener
+        self._listeners.append(listener)
 
     def known_replicas(self, master):
         return frozenset()
@@ -78,25 +79,27 @@ class FakeTopology:
 
     def depose(self, new: Node) -> None:
         old, self.master = self.master, new
-        self._listener(old, "it was deposed")
+        for listener in self._listeners:
+            listener(old, "it was deposed")
 
     async def close(self) -> None:
         """It has none of its own."""
 
 
 class Scene:
-    """A router, and requests that wait in it."""
+    """A pool, and requests that wait in it."""
 
     def __init__(self, metrics: Metrics | None = None) -> None:
         self.topology = FakeTopology()
         self.metrics = metrics or Metrics()
-        self.router = Router(cast(Any, self.topology), Settings(), DataNodes(2), self.metrics)
+        store = open_store(cast(Any, self.topology), Settings(data_nodes="2"), metrics=self.metrics)
+        self.pool, self.scripts = store.pool, store.scripts
         self.asked: list[asyncio.Task[Committed]] = []
 
     def ask(self, count: int, barrier: DurabilityLevel = FAST) -> None:
         deadline_s = asyncio.get_running_loop().time() + 60
         for _ in range(count):
-            run = self.router.route(SCRIPTS["survey"], ["key"], ["a"], deadline_s, barrier)
+            run = self.scripts.route(SCRIPTS["survey"], ["key"], ["a"], Call(deadline_s), barrier)
             self.asked.append(asyncio.create_task(run))
 
     async def settle(self) -> None:
@@ -106,7 +109,7 @@ class Scene:
 
     def check(self) -> None:
         """Each connection that is open is in the table, under its own node."""
-        connections = self.router.connections()
+        connections = self.pool.connections
         held = {}
         for (node, _), commit in connections.items():
             connection = commit.sender._connection
@@ -136,7 +139,7 @@ def test_requests_that_waited_for_a_closed_connection_share_the_next_one() -> No
         scene.topology.free.set()
         outcomes = await asyncio.gather(*scene.asked, return_exceptions=True)
         assert sum(isinstance(each, Committed) for each in outcomes) == PIPELINE_MAX_COUNT
-        await scene.router.close()
+        await scene.pool.close()
         assert not scene.topology.open
 
     play(scenario)
@@ -157,7 +160,7 @@ STEPS = st.lists(
 def test_connections_stay_bounded_and_are_closed_with_their_node(steps: list[Step]) -> None:
     async def scenario() -> None:
         scene = Scene()
-        topology, router = scene.topology, scene.router
+        topology, pool = scene.topology, scene.pool
         for kind, which, count in steps:
             if kind == "ask":
                 scene.ask(count, BARRIERS[which])
@@ -176,7 +179,7 @@ def test_connections_stay_bounded_and_are_closed_with_their_node(steps: list[Ste
         assert all(isinstance(outcome, Committed | DdqError) for outcome in outcomes)
         await scene.settle()
         scene.check()
-        await router.close()
+        await pool.close()
         assert not topology.open
 
     # So that some always wait behind those that were sent.
@@ -189,7 +192,7 @@ def test_a_request_that_comes_after_the_end_opens_nothing() -> None:
         scene = Scene()
         scene.ask(3)
         await scene.settle()
-        await scene.router.close()
+        await scene.pool.close()
         scene.ask(1)
         outcomes = await asyncio.gather(*scene.asked, return_exceptions=True)
         # The first was sent.
@@ -209,17 +212,17 @@ def test_metrics_may_be_read_while_the_table_changes() -> None:
         scene.ask(1)
         scene.ask(1, BARRIERS[1])
         await asyncio.gather(*scene.asked)
-        first, _ = scene.router.connections().values()
+        first, _ = scene.pool.connections.values()
 
         class Disturbed:
             def __len__(self) -> int:
-                scene.router._connect(NODES[1], FAST)
+                scene.pool.connect(NODES[1], FAST)
                 return 0
 
         first._unconfirmed = Disturbed()  # type: ignore[assignment]
         assert scene.metrics.registry.get_sample_value("ddq_store_replies_held") == 0
-        first._unconfirmed = UnconfirmedReplies()
-        await scene.router.close()
+        first._unconfirmed = []
+        await scene.pool.close()
 
     play(scenario)
 
@@ -231,14 +234,14 @@ def test_a_late_request_removes_no_connection_but_the_one_it_had(barrier: Durabi
         for _ in ("sent", "waits"):
             scene.ask(1, barrier)
             await scene.settle()
-        (old,) = scene.router.connections().values()
+        (old,) = scene.pool.connections.values()
         scene.topology.depose(NODES[0])
-        new = scene.router._connect(NODES[0], barrier)
+        new = scene.pool.connect(NODES[0], barrier)
         assert new is not old
         await scene.settle()
-        assert list(scene.router.connections().values()) == [new]
+        assert list(scene.pool.connections.values()) == [new]
         scene.topology.free.set()
         await asyncio.gather(*scene.asked, return_exceptions=True)
-        await scene.router.close()
+        await scene.pool.close()
 
     play(scenario)
