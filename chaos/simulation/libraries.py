@@ -15,7 +15,7 @@ from typing import Any
 from chaos.simulation.machine.channel import Channel
 from chaos.simulation.machine.network import Network
 
-_KEPT_IN_SETS = ("channel.Channel", "stream.CallStream", "stream.StreamHandle")
+_KEPT_IN_SETS = ("channel.Channel", "stream.CallStream", "stream.RetrieveStream")
 
 
 def stand_ins(network: Network) -> dict[str, object]:

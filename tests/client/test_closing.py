@@ -126,6 +126,7 @@ async def test_a_stream_keeps_its_error_after_the_close(hanging):
     await stream.write(pb.StreamRetrieveRequest())
     await stream.close_requests()
     stream.cancel()
+    await client.close()
     with pytest.raises(errors.TransportError, match="the transport failed"):
         await stream.read()
 

@@ -13,7 +13,7 @@ import pytest
 
 from ddq.client import Client, LeaseRef, NewTask
 from ddq.client.rpc.status import AttemptFailedError
-from ddq.client.rpc.stream import CallStream
+from ddq.client.rpc.stream import CallStream, start_stream
 from ddq.errors import OutcomeUnknown, TransportError
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2
@@ -126,7 +126,7 @@ async def test_a_stream_of_tasks_fails_by_a_message_that_cannot_be_read() -> Non
 
 async def test_carried_calls_fail_by_a_message_that_cannot_be_read() -> None:
     async with answered_with(CUT_OFF_RESULT, carries=True) as client:
-        call = client._connection.open_stream("StreamCalls", None)
+        call = start_stream(client._connection._channel.raw, "StreamCalls", None)
         stream = CallStream(call, lambda _: None, lambda _: None, lambda _: None)
         with pytest.raises(AttemptFailedError) as raised:
             await stream.call("Enqueue", b"", timeout_s=10.0)

@@ -208,6 +208,7 @@ async def test_requests_without_a_caller_are_not_kept() -> None:
 
         def __init__(self) -> None:
             self.accepted = [pb.StreamCallsResponse(accepted=True)]
+            self.cancel = lambda: None
 
         async def read(self) -> Any:
             return self.accepted.pop() if self.accepted else await never(None)
@@ -235,6 +236,7 @@ async def test_a_request_that_was_not_sent_in_time_is_not_sent_later(turns: int)
 
         def __init__(self) -> None:
             self.accepted = [pb.StreamCallsResponse(accepted=True)]
+            self.cancel = lambda: None
             self.sent: list[int] = []
             self.reads = asyncio.Event()
 

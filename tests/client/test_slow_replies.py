@@ -40,7 +40,7 @@ async def play(rpc, script, items_count):
         raise AttemptFailedError(answer or unanswered())
 
     def attempt(_items, _not_after_ms, timeout_s):
-        return client._attempt(rpc, None, list, timeout_s)
+        return client._attempt(rpc, pb.EnqueueRequest(), list, timeout_s)
 
     client._send = send
     outcomes = await client._retry(

@@ -8,7 +8,6 @@ import re
 import socket
 import weakref
 from dataclasses import dataclass
-from functools import partial
 from typing import Any
 
 import grpc
@@ -16,14 +15,12 @@ import grpc.aio
 from google.protobuf.message import DecodeError
 from grpc_health.v1.health_pb2 import HealthCheckResponse
 
-from ddq.client.access import Metadata
 from ddq.client.proxy import proxy_of, targets_of
 from ddq.client.rpc.methods import CHECK_HEALTH
 from ddq.client.rpc.status import Failure
-from ddq.client.rpc.stream import QUEUE_SERVICE, Multiplexer, StreamHandle, drop_frames
+from ddq.client.rpc.stream import Multiplexer, RetrieveStream, drop_frames
 from ddq.config import MIB
 from ddq.spawning import start_soon
-from ddq.v1 import delay_queue_service_pb2 as pb
 
 DRAIN_S = 90.0
 """Time for the calls on a replaced channel to finish: more than a long poll or a stream lasts."""
@@ -139,6 +136,7 @@ class Channel:
         server: the server that a search has chosen; None: the target is ``Servers.preferred``.
         responses_count: calls that succeeded on it.
         calls_count: unary calls in flight.
+        retrieves: its StreamRetrieve calls.
         is_left: it gets no new calls, but stays open for those in flight.
     """
 
@@ -162,21 +160,12 @@ class Channel:
         # never ends a watch of such a channel, and its shutdown would wait for that watch for ever.
         self._is_rejected = self.raw.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE
         self._closed = asyncio.Event()
-        self._streams: weakref.WeakSet[StreamHandle] = weakref.WeakSet()
+        self.retrieves: weakref.WeakSet[RetrieveStream] = weakref.WeakSet()
         self.responses_count = self.calls_count = 0
         self.is_left = False
-        self.multiplexer = Multiplexer(self.raw, partial(self.open_stream, "StreamCalls"))
+        self.multiplexer = Multiplexer(self.raw)
         self._watch: asyncio.Task[None] | None = None
         self._probe: asyncio.Task[Any] | None = None
-
-    def open_stream(self, name: str, metadata: Metadata | None) -> StreamHandle:
-        """Start a call of StreamCalls or StreamRetrieve."""
-        serialize = getattr(pb, f"{name}Request").SerializeToString
-        parse = getattr(pb, f"{name}Response").FromString
-        method: Any = self.raw.stream_stream(f"/{QUEUE_SERVICE}/{name}", serialize, parse)
-        handle = StreamHandle(method(metadata=metadata))
-        self._streams.add(handle)
-        return handle
 
     def changed(self, state: grpc.ChannelConnectivity) -> asyncio.Task[None]:
         """Return a task that finishes when the channel leaves ``state`` or is closed."""
@@ -232,7 +221,8 @@ class Channel:
         }
 
     def _is_used(self) -> bool:
-        return self.calls_count > 0 or not all(stream.done() for stream in self._streams)
+        has_calls = self.calls_count > 0 or bool(self.multiplexer.streams)
+        return has_calls or not all(stream.done() for stream in self.retrieves)
 
     async def drain(self) -> None:
         """Accept no more calls, and wait for those in flight."""
@@ -253,7 +243,7 @@ class Channel:
             self._probe.cancel()
         await self.raw.close(grace=grace_s)
         self._closed.set()
-        for stream in tuple(self._streams):
+        for stream in tuple(self.retrieves):
             await stream.release()
         if self._watch is not None:
             # gRPC reports the close to the watch, even a cancelled one. If this event loop were

@@ -24,6 +24,7 @@ from ddq.client.rpc.outcome import Backoff
 from ddq.client.rpc.status import (
     AttemptFailedError,
     Failure,
+    Route,
     failure_of_rpc_error,
     not_connected,
     replaced,
@@ -31,7 +32,7 @@ from ddq.client.rpc.status import (
     unavailable_items,
     unreadable_reply,
 )
-from ddq.client.rpc.stream import StreamHandle, drop_frames
+from ddq.client.rpc.stream import RetrieveStream, drop_frames, is_task_cancelled, start_stream
 from ddq.config import MIB
 from ddq.errors import (
     DOMAIN,
@@ -263,11 +264,8 @@ class Connection:
             failure = failed.failure
         except asyncio.CancelledError as error:
             drop_frames(error)
-            # A closing channel cancels its calls. The caller's own cancellation looks the same, and
-            # must pass through.
-            task = asyncio.current_task()
-            is_open = channel is self._channel and not self.is_closed
-            if is_open or (task is not None and task.cancelling()):
+            # A closing channel cancels its calls, but the caller's own cancellation must pass.
+            if is_task_cancelled() or (channel is self._channel and not self.is_closed):
                 raise
             failure = _closed(definite=False) if self.is_closed else replaced()
         else:
@@ -275,7 +273,7 @@ class Connection:
             self._response_s = loop.time() - sent_s
             # Each error names the domain, and a search of the bytes is faster than a loop.
             if _DOMAIN in response:
-                self.note_errors(moves_count, *unavailable_items(reply))
+                self._note_errors(moves_count, *unavailable_items(reply))
             return reply
         finally:
             while timers:
@@ -283,14 +281,26 @@ class Connection:
             self._in_flight_bytes -= len(data)
             channel.calls_count -= 1
             self._used_s = time.time()
-        self.note_errors(moves_count, failure.error)
-        if self.renew(channel.credentials, metadata, failure.error):
+        self._note_errors(moves_count, failure.error)
+        if self._renew(channel.credentials, metadata, failure.error):
             failure = replace(failure, repeatable=True)
         raise AttemptFailedError(failure)
 
-    def open_stream(self, name: str, metadata: Metadata | None) -> StreamHandle:
-        """Start a streaming call, after ready()."""
-        return self._channel.open_stream(name, metadata)
+    def open_retrieve(self, route: Route, metadata: Metadata | None) -> RetrieveStream:
+        """Start a StreamRetrieve call, after ready()."""
+        credentials, moves_count = self._channel.credentials, self.moves_count
+
+        def explain(failure: Failure) -> DdqError:
+            self._note_errors(moves_count, failure.error)
+            if failure.from_proxy or self._renew(credentials, metadata, failure.error):
+                why = f"the stream has to be reopened: {failure.error.message}"
+                failure = transport_failure(grpc.StatusCode.UNAVAILABLE, why)
+            return route.classify(failure).error
+
+        call = start_stream(self._channel.raw, "StreamRetrieve", metadata)
+        stream = RetrieveStream(call, route, explain)
+        self._channel.retrieves.add(stream)
+        return stream
 
     # A slow response
 
@@ -360,7 +370,7 @@ class Connection:
             self._draining.add(channel)
         self._spawn(self._drain(unused))
 
-    def note_errors(self, moves_count: int, *errors: DdqError) -> None:
+    def _note_errors(self, moves_count: int, *errors: DdqError) -> None:
         """Search for another server in the background if an error shows that the store is lost.
 
         Args:
@@ -390,12 +400,7 @@ class Connection:
             self._spawn(self._drain(spare))
         await asyncio.sleep(SEARCH_PAUSE_S)
 
-    @property
-    def credentials(self) -> grpc.ChannelCredentials | None:
-        """Return the TLS credentials of a call that starts now."""
-        return self._channel.credentials
-
-    def renew(
+    def _renew(
         self,
         credentials: grpc.ChannelCredentials | None,
         metadata: Metadata | None,
@@ -408,7 +413,7 @@ class Connection:
         if isinstance(self._metadata, TokenFile):
             self._metadata.reload()
         has_new_token = not set(self._metadata() or ()) <= set(metadata or ())
-        return has_new_token or credentials is not self.credentials
+        return has_new_token or credentials is not self._channel.credentials
 
     def _open(self, server: Server | None = None) -> Channel:
         return Channel(self._servers, server, self.certificates.current)
@@ -439,7 +444,7 @@ class Connection:
     def _reload_certificates(self) -> None:
         self._reloaded_s = time.monotonic()
         self.certificates.reload()
-        if self.certificates.current is not self.credentials:
+        if self.certificates.current is not self._channel.credentials:
             self._replace_channel()
 
     async def _not_connected(self) -> Failure:
@@ -448,7 +453,7 @@ class Connection:
         if self._state() is State.TRANSIENT_FAILURE:
             reply = await self._channel.check_health(REASON_TIMEOUT_S)
             said = "" if isinstance(reply, bytes) else reply.details() or ""
-        return not_connected(self._address, said, encrypted=self.credentials is not None)
+        return not_connected(self._address, said, encrypted=self._channel.credentials is not None)
 
     def _state(self) -> State:
         """Return the connection's state, and start connecting if it is idle.

@@ -1,8 +1,8 @@
-"""Sends the unary calls of a busy client as messages on one StreamCalls stream.
+"""A client's streams: StreamCalls, which carries unary calls, and StreamRetrieve.
 
-A message costs less than half as much as a unary call. The stream opens when two calls come close
-together, and closes when idle. Calls stay unary until the server accepts it. Deadlines, errors and
-outcomes are the same either way.
+A message on StreamCalls costs less than half as much as a unary call. The stream opens when two
+calls come close together, and closes when idle. Calls stay unary until the server accepts it.
+Deadlines, errors and outcomes are the same either way.
 
 An old stream stays in use until its replacement is accepted: an overloaded server is slow to accept
 new calls, but serves open streams first.
@@ -29,11 +29,14 @@ from ddq.client.rpc.methods import ENQUEUE, Rpc
 from ddq.client.rpc.status import (
     AttemptFailedError,
     Failure,
+    Route,
+    failure_of_rpc_error,
     failure_of_status,
     transport_failure,
     unreadable_reply,
 )
 from ddq.config import MIB
+from ddq.errors import DdqError
 from ddq.spawning import start_soon
 from ddq.v1 import delay_queue_service_pb2 as pb
 
@@ -60,22 +63,27 @@ _NO_RESPONSE = transport_failure(
 )
 
 
-class Multiplexer:
-    """Chooses the stream or a unary call for each request of one channel.
+def start_stream(channel: grpc.aio.Channel, name: str, metadata: Metadata | None) -> Any:
+    """Start a call of StreamCalls or StreamRetrieve."""
+    serialize = getattr(pb, f"{name}Request").SerializeToString
+    parse = getattr(pb, f"{name}Response").FromString
+    method: Any = channel.stream_stream(f"/{QUEUE_SERVICE}/{name}", serialize, parse)
+    return method(metadata=metadata)
 
-    Args:
-        open_stream: starts a StreamCalls call, given its metadata.
+
+class Multiplexer:
+    """Chooses the StreamCalls stream or a unary call for each request of one channel.
+
+    Attributes:
+        streams: those that have not ended.
     """
 
-    def __init__(
-        self, channel: grpc.aio.Channel, open_stream: Callable[[Metadata | None], StreamHandle]
-    ) -> None:
+    def __init__(self, channel: grpc.aio.Channel) -> None:
         self._channel = channel
-        self._open = open_stream
         self._stream: CallStream | None = None
         self._next: CallStream | None = None
         self._metadata: Metadata | None = None
-        self._streams: set[CallStream] = set()
+        self.streams: set[CallStream] = set()
         self._last_s = self._refused_until_s = -math.inf
 
     def call(
@@ -108,8 +116,9 @@ class Multiplexer:
         is_old = stream and (stream.room_bytes < BODY_MAX_BYTES // 2 or now_s >= stream.renew_s)
         is_wanted = is_busy if stream is None else is_old
         if is_wanted and self._next is None and now_s >= self._refused_until_s:
-            self._next = CallStream(self._open(metadata), self._accepted, self._left, self._ended)
-            self._streams.add(self._next)
+            call = start_stream(self._channel, "StreamCalls", metadata)
+            self._next = CallStream(call, self._accepted, self._left, self._ended)
+            self.streams.add(self._next)
         return stream if stream is not None and size_bytes <= stream.room_bytes else None
 
     def leave(self) -> None:
@@ -120,7 +129,7 @@ class Multiplexer:
 
     def close(self, failure: Failure) -> None:
         """Close all streams, failing their calls."""
-        for stream in tuple(self._streams):
+        for stream in tuple(self.streams):
             stream.close(failure)
 
     def _accepted(self, stream: CallStream) -> None:
@@ -135,7 +144,7 @@ class Multiplexer:
             self._next = None
 
     def _ended(self, stream: CallStream) -> None:
-        self._streams.discard(stream)
+        self.streams.discard(stream)
         if stream.is_accepted and stream.was_reset:
             self._refused_until_s = asyncio.get_running_loop().time() + RESET_S
         elif not stream.is_accepted:
@@ -177,6 +186,8 @@ class CallStream:
 
     Attributes:
         room_bytes: what it may still carry; a proxy counts the whole stream as one request body.
+        is_accepted: whether the server has accepted it. Nothing is written before that: after a
+            failed write, gRPC forgets why the stream was rejected, and the outcome is unknown.
         renew_s: when it is due for replacement.
         was_reset: it was cut while its connection stayed open, as a proxy does at its limit.
     """
@@ -204,17 +215,8 @@ class CallStream:
         self._is_used = True
         self._idle_timer = loop.call_later(IDLE_S, self._check_use)
         # gRPC ends a stream if a task is cancelled while it writes or reads, so callers do neither.
-        self._writing: asyncio.Task[None] | None = None
-        self._reading = start_soon(self._read(), loop, name="ddq calls, responses")
-
-    @property
-    def is_accepted(self) -> bool:
-        """Return whether the server has accepted the stream.
-
-        Nothing is written before: when a write fails, gRPC forgets why the server has rejected the
-        stream, and the call would have an unknown outcome.
-        """
-        return self._writing is not None
+        self._tasks = [start_soon(self._read(stream), loop, name="ddq calls, responses")]
+        self.is_accepted = False
 
     async def call(self, method: str, request: bytes, timeout_s: float) -> bytes:
         """Make a call and return its serialized response.
@@ -257,8 +259,19 @@ class CallStream:
 
     def close(self, failure: Failure) -> None:
         """Close at once, failing the pending calls."""
-        self._end(failure)
-        self._reading.cancel()
+        if self._stream is None:
+            return
+        self.leave()
+        self._idle_timer.cancel()
+        # Nothing may keep the gRPC call, not even the frames of these tasks; see drop_frames.
+        self._stream.cancel()
+        while self._tasks:
+            self._tasks.pop().cancel()
+        self._stream = None
+        for call in self._calls.values():
+            call.fail(failure)
+        self._calls.clear()
+        self._on_end(self)
 
     def _check_use(self) -> None:
         if not self._is_used and not self._calls:
@@ -270,17 +283,7 @@ class CallStream:
         self._is_used = False
         self._idle_timer = self._loop.call_later(IDLE_S, self._check_use)
 
-    def _end(self, failure: Failure) -> None:
-        self.leave()
-        self._idle_timer.cancel()
-        if self._writing is not None:
-            self._writing.cancel()
-        for call in self._calls.values():
-            call.fail(failure)
-        self._calls.clear()
-        self._on_end(self)
-
-    async def _write(self) -> None:
+    async def _write(self, stream: Any) -> None:
         # If the stream has ended, _read fails the calls.
         with contextlib.suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
             while self._unsent or not self._leaves:
@@ -288,30 +291,31 @@ class CallStream:
                     call = self._unsent.popleft()
                     request, call.request = call.request, None
                     if request is not None:
-                        await self._stream.write(request)
+                        await stream.write(request)
                 self._wanted.clear()
                 if not self._leaves:
                     await self._wanted.wait()
-            await self._stream.done_writing()
+            await stream.done_writing()
 
-    async def _read(self) -> None:
+    async def _read(self, stream: Any) -> None:
         why = "the server closed the stream before it responded"
         try:
-            while (response := await self._stream.read()) is not EOF:
+            while (response := await stream.read()) is not EOF:
                 if response is None:
                     # gRPC could not parse the message, so it cannot be matched to a call.
-                    self._stream.cancel()
-                    self._end(unreadable_reply())
+                    self.close(unreadable_reply())
                     return
                 self._receive(response)
         except grpc.aio.AioRpcError as error:
             why = f"the stream to the server failed: {error.code().name}: {error.details()}"
             self.was_reset = "RST_STREAM" in why
-        self._end(transport_failure(grpc.StatusCode.UNAVAILABLE, why))
+        self.close(transport_failure(grpc.StatusCode.UNAVAILABLE, why))
 
     def _receive(self, response: pb.StreamCallsResponse) -> None:
         if response.accepted:
-            self._writing = start_soon(self._write(), self._loop, name="ddq calls, requests")
+            self.is_accepted = True
+            writing = self._write(self._stream)
+            self._tasks.append(start_soon(writing, self._loop, name="ddq calls, requests"))
             if not self._leaves:
                 self._on_accept(self)
             return
@@ -329,27 +333,18 @@ class CallStream:
             call.response.set_result(response.response)
 
 
-class StreamHandle:
-    """Holds the only reference to a streaming gRPC call, so that a closing channel can free it.
+class RetrieveStream:
+    """One StreamRetrieve call; see StreamCall. Its channel frees the gRPC call when it closes.
 
-    gRPC keeps a closed channel alive while any of its call objects exists, even a finished one.
-    Such a channel continues to reconnect, and its connectivity watch stays pending. When the call
-    is finally freed, gRPC logs "Event loop is closed" if the watch's event loop is gone.
+    Args:
+        explain: returns the error to raise for the failure that has ended the call.
     """
 
-    def __init__(self, call: Any) -> None:
+    def __init__(self, call: Any, route: Route, explain: Callable[[Failure], DdqError]) -> None:
         self._call = call
-        self._error: BaseException | None = None
-
-    async def release(self) -> None:
-        """End the call and free it. The handle then acts as the finished call."""
-        self.cancel()
-        try:
-            # A finished call responds without waiting, so a cancellation here is the call's own.
-            await self.read()
-        except (grpc.aio.AioRpcError, asyncio.CancelledError) as error:
-            self._error = error
-        self._call = None
+        self._route = route
+        self._explain = explain
+        self._last: Any = EOF
 
     def done(self) -> bool:
         """Return whether the call has ended."""
@@ -360,39 +355,67 @@ class StreamHandle:
         if self._call is not None:
             self._call.cancel()
 
-    async def initial_metadata(self) -> None:
-        """Wait until the server accepts or ends the call."""
-        if self._call is not None:
-            await _without_frames(self._call.initial_metadata())
+    async def release(self) -> None:
+        """End the call and free it; see drop_frames. A later read() tells how it has ended."""
+        self.cancel()
+        try:
+            last = await self._run("read")
+        except asyncio.CancelledError as error:
+            # A finished call responds without waiting, so this cancellation is the call's own.
+            last = error
+        self._last = last if isinstance(last, BaseException) else EOF
+        self._call = None
 
-    async def read(self) -> Any:
-        """Return the next response or EOF, or raise the error that ended the call."""
-        if self._call is not None:
-            return await _without_frames(self._call.read())
-        if self._error is not None:
-            raise self._error
-        return grpc.aio.EOF
+    async def has_begun(self) -> bool:
+        """Wait until the server accepts or ends the call; return whether it accepted."""
+        await self._run("initial_metadata")
+        return not self.done()
 
-    async def write(self, request: object) -> None:
-        """Send a request. Raises InvalidStateError if the call has ended."""
+    async def write(self, message: pb.StreamRetrieveRequest) -> None:
+        """Send a message. If the call has ended, read() reports why."""
+        await self._run("write", message)
+
+    async def close_requests(self) -> None:
+        """Close the call gracefully."""
+        await self._run("done_writing")
+
+    async def read(self) -> pb.StreamRetrieveResponse | None:
+        """Return the next reply, or None at the end."""
+        reply = await self._run("read")
+        if isinstance(reply, grpc.aio.AioRpcError):
+            raise self._explain(failure_of_rpc_error(reply)) from reply
+        if isinstance(reply, asyncio.CancelledError):
+            raise transport_failure(grpc.StatusCode.CANCELLED, "the call was cancelled").error
+        if reply is None:
+            # gRPC could not parse it. As a normal end, this would leave its leases unrecovered.
+            raise unreadable_reply().error
+        self._route.has_worked = True
+        return reply if isinstance(reply, pb.StreamRetrieveResponse) else None
+
+    async def _run(self, method: str, *arguments: object) -> Any:
+        """Call a method of the gRPC call, and return its result or the error that ended it."""
         if self._call is None:
-            raise asyncio.InvalidStateError("the call has ended")
-        await _without_frames(self._call.write(request))
+            return self._last
+        try:
+            return await getattr(self._call, method)(*arguments)
+        except (grpc.aio.AioRpcError, asyncio.InvalidStateError, asyncio.CancelledError) as error:
+            drop_frames(error)
+            if isinstance(error, asyncio.CancelledError) and is_task_cancelled():
+                raise
+            return error
 
-    async def done_writing(self) -> None:
-        """Tell the server that no more requests follow."""
-        if self._call is not None:
-            await _without_frames(self._call.done_writing())
 
-
-async def _without_frames(operation: Awaitable[Any]) -> Any:
-    try:
-        return await operation
-    except (grpc.aio.AioRpcError, asyncio.CancelledError, asyncio.InvalidStateError) as error:
-        drop_frames(error)
-        raise
+def is_task_cancelled() -> bool:
+    """Tell a cancellation of this task from that of a gRPC call, which raises the same error."""
+    task = asyncio.current_task()
+    return task is not None and task.cancelling() > 0
 
 
 def drop_frames(error: BaseException) -> None:
-    """Remove the frames from an exception that a gRPC call raised; they refer to the call."""
+    """Remove the frames from an exception that a gRPC call raised, so that the call can be freed.
+
+    gRPC keeps a closed channel alive while any of its call objects exists, even a finished one.
+    Such a channel continues to reconnect, and its connectivity watch stays pending. When the call
+    is finally freed, gRPC logs "Event loop is closed" if the watch's event loop is gone.
+    """
     error.__traceback__ = error.__context__ = None
