@@ -1,5 +1,4 @@
-"""Messages that are bytes already: to parse them, so that gRPC serializes them again, takes longer
-than to write them, and most of what arrives is read from its bytes too."""
+"""Messages that are already serialized. gRPC sends their bytes without parsing them first."""
 
 from __future__ import annotations
 
@@ -11,7 +10,7 @@ M = TypeVar("M", bound=Message)
 
 
 class Serialized:
-    """Stands for a message, which is parsed when one of its fields is asked for."""
+    """Stands in for a message, and parses it when a field is first read."""
 
     __slots__ = ("_data", "_kind", "_parsed")
 
@@ -33,10 +32,10 @@ class Serialized:
 
 
 def serialized(kind: type[M], data: bytes) -> M:
-    """The message of these bytes, for serializers that call ``SerializeToString``."""
+    """Wrap the bytes of a message, for serializers that call ``SerializeToString``."""
     return cast("M", Serialized(kind, data))
 
 
 def serialize(message: Message) -> bytes:
-    """A serializer for gRPC that takes both kinds of messages."""
+    """Serialize a real message or a Serialized."""
     return message.SerializeToString()

@@ -1,6 +1,7 @@
 """Tasks, topics and their parts: frozen values, no I/O. Times are ms since 1970, store clock.
 
-What is made for each task of a batch is a NamedTuple: a frozen dataclass takes four times as long.
+Values that exist once per task of a batch are NamedTuples: a frozen dataclass takes four times as
+long to create.
 """
 
 from __future__ import annotations
@@ -131,7 +132,7 @@ class RetryPolicy:
 
 @dataclass(frozen=True, slots=True)
 class RetryOverrides:
-    """What a task asks for; None comes from its topic."""
+    """The retry settings that a task states; None means the topic's value."""
 
     max_attempts: int | None = None
     initial_backoff_ms: int | None = None
@@ -140,10 +141,7 @@ class RetryOverrides:
     jitter: float | None = None
 
     def over(self, policy: RetryPolicy) -> RetryPolicy:
-        """The policy that applies; a longer first backoff lifts the cap of the topic with it."""
-        if self is NO_OVERRIDES and policy.initial_backoff_ms <= policy.max_backoff_ms:
-            # As nearly always, once for each task of a batch.
-            return policy
+        """Return the effective policy. A longer initial backoff also raises the topic's maximum."""
         chosen = {name: value for name, value in asdict(self).items() if value is not None}
         merged = replace(policy, **chosen)
         if self.max_backoff_ms is None and merged.initial_backoff_ms > merged.max_backoff_ms:
@@ -168,7 +166,8 @@ class NewTask(NamedTuple):
     """A task as its producer describes it.
 
     Attributes:
-        digest: over the content as it was sent.
+        digest: hash of the content as it was sent, which tells a retry from a conflict. A second
+            hash may follow, which is compared too but never stored.
         debounce_limit_ms: how long debouncing may postpone the task in all; 0 for no limit.
         options: packed by ddq/store/schema/options.py; empty for none.
         expected_functions: if not empty, a call of any other function is not replaced.
@@ -221,20 +220,10 @@ class Task(NamedTuple):
     deadline_ms: int = 0
     snooze_reason: str = ""
     has_successor: bool = False
-    result_status: ResultStatus = ResultStatus.NONE
-    result: bytes | None = None
     cancel_requested: bool = False
     first_due_ms: int = 0
-
-    @property
-    def drop_cause(self) -> DropCause | None:
-        """Why the result was dropped. Only a DroppedTask knows."""
-        return None
-
-
-class DroppedTask(Task):
-    """A task whose result was dropped."""
-
+    result_status: ResultStatus = ResultStatus.NONE
+    result: bytes | None = None
     drop_cause: DropCause | None = None
 
 
@@ -256,7 +245,7 @@ class FullKey:
 
 @dataclass(frozen=True, slots=True)
 class Receipt:
-    """What the store gave for a reply; see ddq.v1.Receipt."""
+    """The durability that the store confirmed for a reply; see ddq.v1.Receipt."""
 
     durability: Durability
     replicas_acked: int
@@ -274,7 +263,7 @@ class Outcome(NamedTuple, Generic[T]):
     receipt: Receipt | None = None
 
     def unwrap(self) -> T:
-        """The value, or raises the error."""
+        """Return the value, or raise the error."""
         if self.error is not None:
             raise self.error
         assert self.value is not None

@@ -25,7 +25,7 @@ class Kind(Enum):
     """A whole number."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)
 class Option:
     """One option.
 

@@ -1,15 +1,15 @@
-"""Checks requests against the limits, and names every field that is out of bounds at once.
+"""Decodes and validates single fields of requests.
 
-Each function reads one kind of field and returns its value in ddq's own terms; what is wrong is
-noted in a Problems, which raises InvalidArgument with all of it.
+Each function returns a field's value in ddq's own types, and notes in a Problems why the field is
+invalid. The caller then raises one InvalidArgument that names all invalid fields.
 """
 
 from __future__ import annotations
 
 import dataclasses
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence, Sized
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Iterator, Mapping, Sequence, Sized
+from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from google.protobuf.duration_pb2 import Duration
@@ -33,70 +33,57 @@ _LATEST_S = 253_402_300_799  # 9999-12-31T23:59:59Z, the end of a Timestamp's ra
 
 
 VIOLATIONS_MAX_COUNT = 20
-"""Violations that an error names; for the others it gives their number. There may be a million."""
+"""An error names this many violations and counts the rest. A request can have a million."""
 
 
 @dataclasses.dataclass(slots=True, eq=False)
 class Problems:
-    """Collects a request's invalid fields, each with its path."""
+    """Collects a request's invalid fields.
 
+    Attributes:
+        path: the names of the messages that enclose the field being read.
+        count: the number of violations so far.
+    """
+
+    path: list[str] = dataclasses.field(default_factory=list)
+    count: int = 0
     _violations: list[FieldViolation] = dataclasses.field(default_factory=list)
-    _path: list[str] = dataclasses.field(default_factory=list)
-    _count: int = 0
     _too_large: bool = False
 
-    def __enter__(self) -> list[str]:
-        return self._path
+    def add(self, field: str, description: str, *, is_too_large: bool = False) -> None:
+        """Note that a field under the current path is invalid."""
+        self.count += 1
+        self._too_large |= is_too_large
+        if self.count <= VIOLATIONS_MAX_COUNT:
+            self._violations.append(FieldViolation(".".join([*self.path, field]), description))
 
-    def __exit__(self, *_: object) -> None:
-        self._path.pop()
+    @contextmanager
+    def within(self, field: str) -> Iterator[None]:
+        """Add ``field`` to the path during the block."""
+        self.path.append(field)
+        yield
+        self.path.pop()
 
-    def add(self, field: str, description: str) -> None:
-        """Notes that ``field``, within the present path, is out of bounds."""
-        self._count += 1
-        if self._count <= VIOLATIONS_MAX_COUNT:
-            self._violations.append(FieldViolation(".".join([*self._path, field]), description))
-
-    def add_too_large(self, field: str, description: str) -> None:
-        """Like add; alone it makes the error a PayloadTooLarge."""
-        self._too_large = True
-        self.add(field, description)
-
-    def __bool__(self) -> bool:
-        """Whether something is wrong."""
-        return bool(self._count)
-
-    def within(self, field: str) -> AbstractContextManager[list[str]]:
-        """Fields noted in the block lie within ``field``.
-
-        The block is given the path; it may replace the last part by that of another item.
-        """
-        self._path.append(field)
-        return self
-
-    def raise_if_any(self) -> None:
-        """Raises what was noted.
-
-        Raises:
-            InvalidArgument: with the first VIOLATIONS_MAX_COUNT violations, and the number of all
-                in its metadata if there are more; PayloadTooLarge if the only one is a payload's.
-        """
-        if not self._violations:
-            return
-        first = self._violations[0]
-        more = self._count - 1
+    def error(self) -> InvalidArgument:
+        """Return the error for the violations: PayloadTooLarge if the only one is a payload's."""
+        first, more = self._violations[0], self.count - 1
         message = f"{first.field}: {first.description}" + (f" (and {more} more)" if more else "")
         kind = PayloadTooLarge if self._too_large and not more else InvalidArgument
-        is_cut = self._count > len(self._violations)
-        metadata = {"violations_count": str(self._count)} if is_cut else None
-        raise kind(message, metadata=metadata, violations=tuple(self._violations))
+        is_cut = self.count > len(self._violations)
+        metadata = {"violations_count": str(self.count)} if is_cut else None
+        return kind(message, metadata=metadata, violations=tuple(self._violations))
+
+    def raise_if_any(self) -> None:
+        """Raise ``error()`` if there is a violation."""
+        if self.count:
+            raise self.error()
 
 
 # Names and small values --------------------------------------------------------------------
 
 
 def topic_name(problems: Problems, value: str, field: str = "topic") -> str:
-    """A topic's name."""
+    """Validate a topic's name."""
     limit = LIMITS.topic_name_max_chars
     if not value:
         problems.add(field, f"is empty; give 1 to {limit} characters of A-Z a-z 0-9 . _ -")
@@ -105,18 +92,10 @@ def topic_name(problems: Problems, value: str, field: str = "topic") -> str:
     return value
 
 
-def task_id(problems: Problems, value: str, field: str = "id") -> str:
-    """A task's id."""
-    return name(problems, value, field, most_bytes=LIMITS.task_id_max_bytes)
-
-
-def key(problems: Problems, value: str) -> str:
-    """Validate the key that a request asks for."""
-    return name(problems, value, "key", most_bytes=KEY.maximum)
-
-
-def name(problems: Problems, value: str, field: str, *, most_bytes: int) -> str:
-    """Validate a text that is not empty and has no control characters."""
+def name(
+    problems: Problems, value: str, field: str, *, most_bytes: int = LIMITS.task_id_max_bytes
+) -> str:
+    """Validate a task's id, a key or a similar name: not empty, and without control characters."""
     size = len(value.encode())
     if not 1 <= size <= most_bytes:
         problems.add(field, f"has {size} bytes; give 1 to {most_bytes}")
@@ -126,7 +105,7 @@ def name(problems: Problems, value: str, field: str, *, most_bytes: int) -> str:
 
 
 def request_id(problems: Problems, value: str, *, required: bool, field: str = "request_id") -> str:
-    """A request_id; empty for none where it is not required."""
+    """Validate a request_id; empty means none."""
     size, limit = len(value.encode()), LIMITS.request_id_max_bytes
     if required and not value:
         problems.add(
@@ -138,7 +117,7 @@ def request_id(problems: Problems, value: str, *, required: bool, field: str = "
 
 
 def lease_token(problems: Problems, value: bytes, field: str = "lease_token") -> bytes:
-    """A lease token."""
+    """Validate a lease token."""
     if len(value) != LIMITS.lease_token_bytes:
         problems.add(
             field,
@@ -148,7 +127,7 @@ def lease_token(problems: Problems, value: bytes, field: str = "lease_token") ->
 
 
 def uid(problems: Problems, value: bytes, field: str = "uid") -> bytes:
-    """A topic's uid; empty for none."""
+    """Validate a topic's uid; empty means none."""
     if value and len(value) != LIMITS.topic_uid_bytes:
         problems.add(
             field,
@@ -160,7 +139,7 @@ def uid(problems: Problems, value: bytes, field: str = "uid") -> bytes:
 def count(
     problems: Problems, value: int, field: str, *, default: int, most: int, least: int = 1
 ) -> int:
-    """A number from ``least`` to ``most``; 0 means ``default``."""
+    """Validate a number from ``least`` to ``most``; 0 means ``default``."""
     if value == 0:
         return default
     if not least <= value <= most:
@@ -169,7 +148,7 @@ def count(
 
 
 def enum(problems: Problems, value: int, kind: type[T], field: str, *, default: T) -> T:
-    """A known number of an enumeration; zero means ``default``."""
+    """Decode a member of an enumeration; 0 means ``default``."""
     if value == 0:
         return default
     try:
@@ -180,9 +159,8 @@ def enum(problems: Problems, value: int, kind: type[T], field: str, *, default: 
         return default
 
 
-def unique_ids(problems: Problems, ids: Iterable[str], field: str) -> None:
-    """No id may stand in a batch twice: which of the two would come first?"""
-    ids = list(ids)
+def unique_ids(problems: Problems, ids: Sequence[str], field: str) -> None:
+    """Reject duplicate ids, because the order of two items for one task would be undefined."""
     if len(set(ids)) == len(ids):
         return
     seen: dict[str, int] = {}
@@ -195,16 +173,16 @@ def unique_ids(problems: Problems, ids: Iterable[str], field: str) -> None:
 
 
 def task_ids(problems: Problems, ids: Sequence[str], field: str) -> None:
-    """Each id is valid, and stands there once."""
+    """Check that each id is valid and unique."""
     for position, each in enumerate(ids):
-        task_id(problems, each, f"{field}[{position}]")
+        name(problems, each, f"{field}[{position}]")
     unique_ids(problems, ids, field)
 
 
 def not_too_many(problems: Problems, values: Sized, field: str, *, most: int) -> bool:
-    """Whether a field has at most ``most`` values.
+    """Return whether a field has at most ``most`` values.
 
-    Where it has more, each one is not to be looked at: a message holds millions of empty ones.
+    If it has more, the caller must not read them: a message can hold millions of empty values.
     """
     if len(values) > most:
         problems.add(field, f"has {len(values)} entries; give at most {most}")
@@ -213,7 +191,7 @@ def not_too_many(problems: Problems, values: Sized, field: str, *, most: int) ->
 
 
 def batch_size(problems: Problems, items: Sequence[object], field: str) -> bool:
-    """Whether there are 1 to batch_max_items items; of more, none is to be looked at."""
+    """Return whether there are 1 to batch_max_items items; see not_too_many."""
     if not 1 <= len(items) <= LIMITS.batch_max_items:
         problems.add(field, f"has {len(items)} entries; give 1 to {LIMITS.batch_max_items}")
         return False
@@ -221,18 +199,18 @@ def batch_size(problems: Problems, items: Sequence[object], field: str) -> bool:
 
 
 def batch(
-    problems: Problems, items: Sequence[Any], field: str, read: Callable[[Problems, Any], T]
-) -> list[T]:
-    """1 to batch_max_items items, each read under its own path, no two with the same ``id``."""
+    problems: Problems, items: Sequence[Any], field: str, read: Callable[[Problems, Any], Any]
+) -> list[Any]:
+    """Decode 1 to batch_max_items items with ``read``, and check that their ids are unique."""
     if not batch_size(problems, items, field):
         return []
     values = []
-    with problems.within(field) as path:
-        for position, item in enumerate(items):
-            # Not a block for each item: to enter and leave it are two calls.
-            path[-1] = f"{field}[{position}]"
-            values.append(read(problems, item))
-    unique_ids(problems, [item.id for item in items], field)
+    for position, item in enumerate(items):
+        # ``within`` would take as long as reading the item.
+        problems.path.append(f"{field}[{position}]")
+        values.append(read(problems, item))
+        problems.path.pop()
+    unique_ids(problems, [value.id for value in values], field)
     return values
 
 
@@ -242,14 +220,14 @@ def batch(
 def duration_ms(
     problems: Problems, value: Duration, field: str, *, least_ms: int, most_ms: int
 ) -> int:
-    """A duration as ms, rounded up: never sooner than was asked for."""
-    valid = abs(value.nanos) < 10**9 and (value.seconds == 0 or value.nanos * value.seconds >= 0)
-    ms = value.seconds * 1_000 - -value.nanos // _NANOS_PER_MS
-    if not valid:
+    """Decode a duration as ms, rounded up so that nothing happens earlier than requested."""
+    seconds, nanos = value.seconds, value.nanos
+    ms = seconds * 1_000 - -nanos // _NANOS_PER_MS
+    if abs(nanos) >= 10**9 or nanos * seconds < 0:
         problems.add(
             field, "is not a valid duration: nanos are out of range or differ in sign from seconds"
         )
-    elif value.seconds < 0 or value.nanos < 0:
+    elif seconds < 0 or nanos < 0:
         problems.add(field, "is negative")
     elif not least_ms <= ms <= most_ms:
         least, most = exact_span_text(least_ms), exact_span_text(most_ms)
@@ -258,15 +236,16 @@ def duration_ms(
 
 
 def timestamp_ms(problems: Problems, value: Timestamp, field: str) -> int:
-    """A point in time as ms since 1970, rounded up."""
-    if not (0 <= value.nanos < 10**9 and _EARLIEST_S <= value.seconds <= _LATEST_S):
+    """Decode a timestamp as ms since 1970, rounded up."""
+    seconds, nanos = value.seconds, value.nanos
+    if not (0 <= nanos < 10**9 and _EARLIEST_S <= seconds <= _LATEST_S):
         problems.add(
             field,
-            f"is not a valid timestamp: {value.seconds} s and {value.nanos} ns since 1970; "
+            f"is not a valid timestamp: {seconds} s and {nanos} ns since 1970; "
             "expected a time in the years 1 to 9999",
         )
         return 0
-    return max(0, value.seconds * 1_000 - -value.nanos // _NANOS_PER_MS)
+    return max(0, seconds * 1_000 - -nanos // _NANOS_PER_MS)
 
 
 def schedule(
@@ -274,7 +253,7 @@ def schedule(
     request: task_pb2.TaskSpec | queue_pb2.RescheduleRequest | queue_pb2.NextRun,
     now_ms: int,
 ) -> Schedule:
-    """When a task becomes due; RescheduleRequest and NextRun have the same fields."""
+    """Decode the delay or the due time of a message."""
     kind = request.WhichOneof("schedule")
     if kind == "delay":
         return Schedule(
@@ -297,20 +276,18 @@ def schedule(
 
 
 def payload(problems: Problems, value: bytes) -> bytes:
-    """A task's payload."""
+    """Validate a task's payload."""
     if len(value) > LIMITS.payload_max_bytes:
-        problems.add_too_large(
-            "payload", f"has {len(value)} bytes; give at most {LIMITS.payload_max_bytes}"
-        )
+        description = f"has {len(value)} bytes; give at most {LIMITS.payload_max_bytes}"
+        problems.add("payload", description, is_too_large=True)
     return value
 
 
 def headers(problems: Problems, values: Mapping[str, str]) -> dict[str, str]:
-    """A task's headers."""
-    # A message holds half a million.
+    """Validate a task's headers."""
     if not not_too_many(problems, values, "headers", most=LIMITS.headers_max_count):
         return {}
-    size = 0
+    size, values = 0, dict(values)
     for key, value in values.items():
         key_bytes = len(key.encode())
         if not 1 <= key_bytes <= LIMITS.header_key_max_bytes:
@@ -324,7 +301,7 @@ def headers(problems: Problems, values: Mapping[str, str]) -> dict[str, str]:
             "headers",
             f"has {size} bytes of keys and values; give at most {LIMITS.headers_max_bytes}",
         )
-    return dict(values)
+    return values
 
 
 def options(problems: Problems, spec: task_pb2.TaskSpec) -> dict[Option, int | str]:
@@ -358,7 +335,7 @@ def max_attempts(problems: Problems, attempts: int) -> int:
 
 
 def retry_policy(problems: Problems, message: task_pb2.RetryPolicy) -> RetryOverrides:
-    """The values that a retry policy sets."""
+    """Decode the values that a retry policy sets."""
     if not message.ByteSize():
         return NO_OVERRIDES
     attempts = initial_ms = longest_ms = multiplier = jitter = None
@@ -394,7 +371,7 @@ def retry_policy(problems: Problems, message: task_pb2.RetryPolicy) -> RetryOver
 def _delivery_bounds(
     problems: Problems, message: topic_pb2.TopicSettings, shards: int, defaults: TopicSettings
 ) -> tuple[int, int]:
-    """max_leased and max_leases_per_second."""
+    """Decode max_leased and max_leases_per_second."""
     leased = message.max_leased if message.HasField("max_leased") else defaults.max_leased
     if leased > LIMITS.max_tasks_max_count:
         problems.add("max_leased", f"is {leased}; give at most {LIMITS.max_tasks_max_count}")
@@ -420,7 +397,7 @@ def topic_settings(
     defaults: TopicSettings,
     shards: int = 1,
 ) -> TopicSettings:
-    """The settings of a topic; what is unset becomes the server's default."""
+    """Decode a topic's settings; unset fields get the server's defaults."""
     with problems.within("default_retry_policy"):
         policy = retry_policy(problems, message.default_retry_policy).over(RetryPolicy())
     lease_ms = defaults.lease_ms

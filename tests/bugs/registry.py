@@ -21,6 +21,7 @@ from ddq.server.delivery.notifier import ReadyNotifier
 from ddq.store.jobstore import JobStore
 from ddq.store.pipeline.every_node_sender import EveryNodeSender
 from ddq.store.pipeline.runner import Call, ScriptRunner
+from ddq.store.schema import records
 from ddq.store.schema.keys import ShardId
 from ddq.store.schema.types import Removed
 from ddq.task import Outcome, TaskState
@@ -77,6 +78,16 @@ class Bug:
     durability: str = "all"
     searches: tuple[Search, ...] = (Search.STEPS, Search.ONE_NODE)
     directed: Callable[[Any, Any], str] | None = None
+
+
+def _without_first_due_time() -> AbstractContextManager[Any]:
+    decode = records._payload_head
+
+    def without(*arguments: bytes) -> tuple[Any, ...]:
+        created_ms, _, *rest = decode(*arguments)
+        return created_ms, 0, *rest
+
+    return mock.patch.object(records, "_payload_head", without)
 
 
 def texts_of(bug: Bug) -> dict[str, str]:
@@ -1214,7 +1225,7 @@ BUGS: tuple[Bug, ...] = (
         "the first due time is not reported",
         _set("G13"),
         "a retry takes its own due time for that of its occurrence",
-        patch=partial(mock.patch, "ddq.store.schema.records.first_due_ms", return_value=None),
+        patch=_without_first_due_time,
         searches=(Search.STEPS,),
     ),
     *KEY_LIMIT_BUGS,

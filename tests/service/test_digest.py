@@ -6,8 +6,8 @@ import pytest
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from ddq.server.services.decode import task_digest
 from ddq.v1.task_pb2 import RetryPolicy, TaskSpec
+from tests.support.digests import task_digest
 
 
 def spec() -> TaskSpec:

@@ -1,10 +1,11 @@
-"""Page tokens: opaque, read back as they were, and refused when a client made them up."""
+"""Page tokens are read back or rejected, and no field of a batch's item leaks into the next."""
 
 from __future__ import annotations
 
 import base64
 import contextlib
 import json
+from typing import get_type_hints
 
 import pytest
 from hypothesis import given
@@ -12,7 +13,11 @@ from hypothesis import strategies as st
 
 from ddq.errors import InvalidArgument
 from ddq.server.services import encode
-from ddq.store.schema.types import Cursor
+from ddq.store.schema.options import pack_options
+from ddq.store.schema.types import Changed, Cursor, Leased
+from ddq.task import Durability, Outcome, Receipt, RetryPolicy, Task, TaskState
+from ddq.task_options import EXPIRE_AFTER, KEY, KEY_LIMIT
+from ddq.v1 import delay_queue_service_pb2 as pb
 
 SCORES = st.just("") | st.integers(0, 2**53).map(lambda ms: repr(float(ms)))
 
@@ -60,3 +65,43 @@ def test_times_are_read_back(ms: int) -> None:
 
 def test_a_passed_time_is_a_duration_of_zero() -> None:
     assert encode.duration(-5).ToMilliseconds() == 0
+
+
+NUMBERS = st.sampled_from([0, 1, 1_500])
+TEXTS = st.sampled_from(["", "a"])
+RECEIPTS = st.builds(Receipt, st.sampled_from(Durability), NUMBERS, st.just(b"l"), NUMBERS, NUMBERS)
+OPTIONS = st.sampled_from([{}, {KEY: "k"}, {KEY: "l", KEY_LIMIT: 2}, {EXPIRE_AFTER: 5}])
+FIELDS = {
+    name: {int: NUMBERS, str: TEXTS, bool: st.booleans()}[kind]
+    for name, kind in get_type_hints(Task).items()
+    if kind in (int, str, bool)
+}
+TASKS = st.builds(
+    Task,
+    **FIELDS,
+    headers=st.dictionaries(TEXTS, TEXTS),
+    retry_policy=st.sampled_from([None, RetryPolicy(), RetryPolicy(2)]),
+    payload=st.sampled_from([None, b"p"]),
+    options=OPTIONS.map(pack_options),
+)
+LEASES = st.builds(Leased, TASKS, st.binary(), NUMBERS, RECEIPTS, NUMBERS, st.booleans(), NUMBERS)
+
+
+@given(st.lists(LEASES, max_size=3))
+def test_a_lease_is_encoded_in_a_batch_as_it_is_alone(leases: list[Leased]) -> None:
+    alone = [encode.leased_tasks(pb.RetrieveResponse, [each]).tasks[0] for each in leases]
+    assert [*encode.leased_tasks(pb.RetrieveResponse, leases).tasks] == alone
+
+
+CHANGES = st.builds(
+    Changed, st.sampled_from([TaskState.SCHEDULED, TaskState.DEAD]), NUMBERS, NUMBERS
+)
+OUTCOMES = st.builds(Outcome, CHANGES, st.none() | st.just(InvalidArgument("no")), RECEIPTS)
+
+
+@given(st.lists(OUTCOMES, max_size=3))
+def test_a_result_is_encoded_in_a_batch_as_it_is_alone(outcomes: list[Outcome[Changed]]) -> None:
+    def results(some: list[Outcome[Changed]]) -> list[pb.BatchNackResult]:
+        return [*encode.batch_reply(pb.BatchNackResponse, some, encode.put_nacked).results]
+
+    assert results(outcomes) == [results([each])[0] for each in outcomes]

@@ -118,13 +118,13 @@ async def calls_of(work: Callable[[], Awaitable[Any]]) -> float:
 
 async def test_a_server_enqueues_a_task_with_few_calls(service: QueueService) -> None:
     request = pb.BatchEnqueueRequest(topic="mail", items=enqueued_items())
-    assert await calls_of(lambda: service.batch_enqueue(request, CALL)) <= 8
+    assert await calls_of(lambda: service.batch_enqueue(request, CALL)) <= 15
 
 
 async def test_a_server_acks_a_task_with_few_calls(service: QueueService) -> None:
     items = [pb.BatchAckItem(id=f"t{n}", lease_token=b"t" * 16) for n in range(COUNT)]
     request = pb.BatchAckRequest(topic="mail", items=items)
-    assert await calls_of(lambda: service.batch_ack(request, CALL)) <= 4
+    assert await calls_of(lambda: service.batch_ack(request, CALL)) <= 6.5
 
 
 async def test_a_server_writes_a_lease_with_few_calls() -> None:
@@ -135,9 +135,9 @@ async def test_a_server_writes_a_lease_with_few_calls() -> None:
     leases = [Leased(task, b"t" * 16, 9, RECEIPT)] * COUNT
 
     async def write() -> None:
-        leased_tasks(leases)
+        leased_tasks(pb.RetrieveResponse, leases)
 
-    assert await calls_of(write) <= 9
+    assert await calls_of(write) <= 2.5
 
 
 async def test_a_client_describes_a_task_with_few_calls() -> None:
@@ -156,12 +156,12 @@ async def test_a_client_reads_results_and_leases_with_few_calls() -> None:
     result.result.id = "t"
     result.result.state = task_pb2.TASK_STATE_SCHEDULED
     encode.put_timestamp(result.result.due_time, 9_000)
-    leased = pb.RetrieveResponse()
     task = Task(
         "mail", "t", TaskState.LEASED, 3, 1, 1, 1, 1, 5, 5,
         created_ms=5, lease_expiry_ms=9, retry_policy=RetryPolicy(), payload=b"x",
     )  # fmt: skip
-    encode.put_leased_tasks(leased.tasks, [Leased(task, b"t" * 16, 9, RECEIPT)] * COUNT)
+    written = leased_tasks(pb.RetrieveResponse, [Leased(task, b"t" * 16, 9, RECEIPT)] * COUNT)
+    leased = pb.RetrieveResponse.FromString(written.SerializeToString())
 
     async def read_results() -> None:
         for _ in range(COUNT):

@@ -8,8 +8,7 @@ import pytest
 from ddq.client import Client, FullKey, NewTask, OnConflict
 from ddq.errors import InvalidArgument, OptionIgnored, TaskIdConflict
 from ddq.server.delivery import long_poll
-from ddq.server.services import encode, queue
-from ddq.v1 import delay_queue_service_pb2 as pb
+from ddq.server.services import queue
 from ddq.worker import Worker
 from tests.support.server import serving
 
@@ -52,9 +51,7 @@ async def test_an_invalid_limit_is_rejected(client, enqueue, mode):
 @pytest.mark.parametrize("enqueue", [singly, in_batch])
 @pytest.mark.parametrize("mode", MODES)
 async def test_a_server_that_does_not_know_limits_is_noticed(client, monkeypatch, enqueue, mode):
-    reply = pb.BatchEnqueueResponse(known_options=["expire_after", "key"])
-    monkeypatch.setattr(queue, "OPTION_NAMES", reply.known_options)
-    monkeypatch.setattr(encode, "KNOWN_OPTIONS", reply.SerializeToString())
+    monkeypatch.setattr(queue, "OPTION_NAMES", ["expire_after", "key"])
     with pytest.raises(OptionIgnored, match="jobs/a was enqueued without its key_limit"):
         await enqueue(client, on_conflict=mode, **ONE)
     assert (await client.enqueue("jobs", key="k")).created

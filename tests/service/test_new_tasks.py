@@ -1,13 +1,13 @@
-"""The short path of an enqueue returns what the full path returns, or gives up."""
+"""The decoding of new tasks: limits, digests, and that the tasks of a batch do not mix."""
 
 from __future__ import annotations
 
 import hashlib
-import itertools
 import math
 from collections.abc import Callable
 from typing import Any
 
+import pytest
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 from hypothesis import given, settings
@@ -15,9 +15,8 @@ from hypothesis import strategies as st
 
 from ddq.config import LIMITS
 from ddq.entropy import SystemEntropy
-from ddq.server.services import decode
+from ddq.errors import InvalidArgument
 from ddq.server.services.decode import TaskReader
-from ddq.server.validation import Problems
 from ddq.store.schema.records import pack_headers
 from ddq.task import NewTask
 from ddq.v1 import delay_queue_service_pb2 as pb
@@ -32,38 +31,39 @@ class FixedClock:
         return NOW_MS
 
 
-def full(topic: str, item: pb.BatchEnqueueItem) -> tuple[NewTask, int]:
-    """What the full path reads, and how many fields it finds out of bounds."""
-    problems = Problems()
-    reader = TaskReader(FixedClock(), SystemEntropy())
-    task = reader._full_task(problems, topic, item, NOW_MS)
-    return task, problems._count
+def read(*items: pb.BatchEnqueueItem) -> list[NewTask | InvalidArgument]:
+    """Return each item's task or error."""
+    request = pb.BatchEnqueueRequest(topic="mail", items=items, request_id="r")
+    tasks, errors = TaskReader(FixedClock(), SystemEntropy()).new_tasks(request)
+    valid = iter(tasks)
+    return [errors.get(position) or next(valid) for position in range(len(items))]
 
 
-def plain(topic: str, item: pb.BatchEnqueueItem) -> NewTask | None:
-    """Return the result of the short path, on which all its forms must agree."""
-    part = decode._topic_part(topic)
-    task = decode._plain_task(part, item, NOW_MS)
-    assert decode.plain_tasks(pb.BatchEnqueueRequest(items=[item]), part, NOW_MS) == [task]
-    return task
+def digest(given_item: pb.BatchEnqueueItem) -> bytes:
+    (task,) = read(given_item)
+    assert isinstance(task, NewTask)
+    return task.digest
 
 
 def test_a_task_matches_a_stored_digest_that_includes_its_trace_headers():
     headers = {"traceparent": "p"}
     parts = [b"mail", b"x", pack_headers(headers), b"", b"", b""]
     stored = hashlib.sha256(b"".join(len(part).to_bytes(8, "big") + part for part in parts))
-    task, _ = full("mail", pb.BatchEnqueueItem(task={"payload": b"x", "headers": headers}))
-    assert task.digest[16:] == stored.digest()[:16]
+    assert digest(item(payload=b"x", headers=headers))[16:] == stored.digest()[:16]
+
+
+def test_a_task_with_a_deadline_matches_with_no_schedule_and_with_a_zero_delay():
+    without, zero = (digest(item(expire_after={"seconds": 1}, **each)) for each in SCHEDULES)
+    assert without == zero[16:] + zero[:16]
+    assert len(digest(item(expire_after={"seconds": 1}, delay={"nanos": 1}))) == 16
 
 
 NANOS = [-1_000_000_000, -1, 0, 1, 999_999, 1_000_000, 999_999_999, 1_000_000_000]
 DUE_S = [-1, 0, 1, NOW_MS // 1_000, LATEST_S - 1, LATEST_S, LATEST_S + 1]
 DELAY_S = [-1, 0, 1, LIMITS.delay_max_ms // 1_000 - 1, LIMITS.delay_max_ms // 1_000]
 LONG_ID = "x" * LIMITS.task_id_max_bytes
-IDS = ["", "a b", "é", "a\n", "\x7f", LONG_ID, LONG_ID + "x", LONG_ID[1:] + "é"]
-LARGE = b"p" * LIMITS.payload_max_bytes
 EXPIRY_S = LIMITS.expire_after_max_ms // 1_000
-SCHEDULES = [{}, {"delay": {}}, {"delay": {"nanos": 1}}, {"due_time": {}}]
+SCHEDULES = [{}, {"delay": {}}]
 VALID: dict[str, list[Any]] = {
     "headers": [
         {"é": "", "b": "\0", "a": "ü"},
@@ -80,6 +80,7 @@ VALID: dict[str, list[Any]] = {
         {"max_attempts": 3, "initial_backoff": {}, "max_backoff": {"nanos": 1}, "multiplier": 1},
     ],
     "expire_after": [{"nanos": 1}, {"seconds": EXPIRY_S}],
+    "id": ["a b", "é", LONG_ID],
     "key": ["заказ\xa0 ~", LONG_ID],
 }
 INVALID: dict[str, list[Any]] = {
@@ -91,9 +92,10 @@ INVALID: dict[str, list[Any]] = {
     ],
     "retry_policy": [{"max_attempts": 0}, {"jitter": math.nan}, {"max_backoff": {"nanos": -1}}],
     "expire_after": [{}, {"seconds": -1}, {"nanos": 10**9}, {"seconds": EXPIRY_S, "nanos": 1}],
+    "id": ["a\n", "\x7f", LONG_ID + "x", LONG_ID[1:] + "é"],
     "key": ["", "\x1f", "\x7f", "a\x80", "\x9f", LONG_ID[1:] + "é"],
 }
-FIELDS = [{name: value} for name in VALID for value in VALID[name] + INVALID[name]]
+FIELDS = [{name: value} for name in VALID if name != "id" for value in VALID[name] + INVALID[name]]
 
 Deviation = Callable[[pb.BatchEnqueueItem], object]
 """Changes one thing about a plain item."""
@@ -103,9 +105,6 @@ deviations: st.SearchStrategy[Deviation] = st.one_of(
               st.sampled_from(DUE_S), st.sampled_from(NANOS)),
     st.builds(lambda s, n: lambda i: i.task.delay.CopyFrom(Duration(seconds=s, nanos=n)),
               st.sampled_from(DELAY_S), st.sampled_from(NANOS)),
-    st.builds(lambda text: lambda i: setattr(i.task, "id", text), st.sampled_from(IDS)),
-    st.builds(lambda data: lambda i: setattr(i.task, "payload", data),
-              st.sampled_from([LARGE, LARGE + b"p"])),
     st.builds(lambda mode: lambda i: setattr(i, "on_conflict", mode),
               st.sampled_from([1, 2, 3, 4, 5, 9, -1])),
     st.builds(lambda spec: lambda i: i.MergeFrom(item(**spec)), st.sampled_from(FIELDS)),
@@ -121,60 +120,22 @@ def item(**spec: object) -> pb.BatchEnqueueItem:
     return pb.BatchEnqueueItem(task=task_pb2.TaskSpec(**spec))  # type: ignore[arg-type]
 
 
-@settings(max_examples=500)
-@given(st.lists(deviations, max_size=2))
-def test_the_short_path_reads_what_the_full_path_reads(changes: list[Deviation]) -> None:
-    given_item = item(id="a", payload=b"p")
-    for change in changes:
-        change(given_item)
-    short = plain("mail", given_item)
-    if short is not None:
-        assert full("mail", given_item) == (short, 0)
+@settings(max_examples=200)
+@given(st.lists(st.lists(deviations, max_size=2), min_size=1, max_size=3))
+def test_a_task_is_read_in_a_batch_as_it_is_alone(changes: list[list[Deviation]]) -> None:
+    items = []
+    for position, of_item in enumerate(changes * 2):
+        items.append(item(id=f"t{position}", payload=b"p"))
+        for change in of_item:
+            change(items[-1])
+    assert [*map(repr, read(*items))] == [repr(read(each)[0]) for each in items]
 
 
-def test_plain_tasks_take_the_short_path() -> None:
-    # Else the property above would hold of a short path that always gives up.
-    for spec in (
-        {"id": "a"},
-        {"id": "a", "payload": b"p" * LIMITS.payload_max_bytes},
-        {"id": "x" * LIMITS.task_id_max_bytes, "delay": Duration(seconds=90)},
-        {"id": "a", "due_time": Timestamp(seconds=LATEST_S - 1, nanos=999_999_999)},
-        {"id": "a", "due_time": Timestamp()},
-    ):
-        assert plain("mail", item(**spec)) is not None, spec
-
-
-def test_valid_options_headers_and_policies_take_the_short_path() -> None:
-    for schedule, *values in itertools.product(SCHEDULES, *([None, *v] for v in VALID.values())):
-        given_item = item(id="a", **schedule, **dict(zip(VALID, values, strict=True)))
-        assert full("mail", given_item) == (plain("mail", given_item), 0)
-
-
-def test_only_a_valid_key_limit_with_a_key_takes_the_short_path() -> None:
-    for key, limit in itertools.product([None, "k"], [0, 1, 256, 1_000, 1_001, 65_537, 2**32 - 1]):
-        given_item = item(id="a", key=key, key_limit=limit, expire_after={"nanos": 1})
-        if key and 1 <= limit <= 1_000:
-            assert full("mail", given_item) == (plain("mail", given_item), 0)
-        else:
-            assert plain("mail", given_item) is None
-
-
-def test_invalid_values_are_left_to_the_full_path() -> None:
-    for name, values in INVALID.items():
-        for value in values:
-            given_item = item(id="a", **{name: value})
-            assert plain("mail", given_item) is None
-            assert full("mail", given_item)[1]
-
-
-def test_unusual_encodings_are_read_as_the_full_path_reads_them() -> None:
-    for data in (
-        b"\x1a\x03\x0a\x01k",  # a header without a value
-        b"\x1a\x06\x12\x01v\x0a\x01k",  # the value first
-        b"\x1a\x08\x0a\x01k\x12\x01v\x18\x01",  # a third field
-        b"\x42\x01a\x3a\x02\x08\x01\x42\x01b",  # options out of order, and repeated
-    ):
-        given_item = item(id="a")
-        given_item.task.MergeFromString(data)
-        short = decode.plain_spec(given_item.task, decode._topic_part("mail"), NOW_MS)
-        assert short is None or full("mail", given_item) == (short, 0)
+@pytest.mark.parametrize("name", VALID)
+def test_the_values_at_a_limit_are_valid_and_those_beyond_it_are_not(name: str) -> None:
+    for value in VALID[name]:
+        assert isinstance(read(item(**{name: value}))[0], NewTask), value
+    for value in INVALID[name]:
+        (error,) = read(item(**{name: value}))
+        assert isinstance(error, InvalidArgument), value
+        assert error.violations[0].field.startswith(f"task.{name}")

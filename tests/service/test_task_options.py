@@ -13,10 +13,10 @@ from chaos.eventually import eventually
 from ddq.client import Client, NewTask, RetryPolicy, TaskEvents, TaskState, TopicSettings
 from ddq.config import Settings
 from ddq.errors import InvalidArgument, TaskIdConflict, TaskNotDead
-from ddq.server.services.decode import task_digest
 from ddq.task_options import OPTION_NAMES, TaskOptions
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2
+from tests.support.digests import task_digest
 from tests.support.server import serving
 
 MS, HOUR = timedelta(milliseconds=1), timedelta(hours=1)

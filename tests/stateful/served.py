@@ -15,7 +15,6 @@ from google.rpc import error_details_pb2, status_pb2
 from ddq.server.delivery.notifier import ReadyNotifier
 from ddq.server.overload.admission import Admission
 from ddq.server.overload.slow_clients import Transfers
-from ddq.server.services.decode import task_digest
 from ddq.server.services.queue import QueueService
 from ddq.server.transport.dispatch import Registrar
 from ddq.server.transport.handler import CallFactory, servicer
@@ -32,6 +31,7 @@ from tests.stateful.real import (
     result_view,
     stated_attempts,
 )
+from tests.support.digests import task_digest
 
 _CONFLICTS = {
     "fail": pb.ON_CONFLICT_FAIL,

@@ -13,8 +13,8 @@ from ddq.errors import StoreMalformed
 from ddq.store.schema.records import (
     content_digest,
     lease_token,
+    pack_head,
     pack_headers,
-    pack_new_task,
     pack_policy,
     unpack_headers,
     unpack_task,
@@ -39,15 +39,20 @@ def new_task(payload: bytes, headers: dict[str, str], digest: bytes = b"d" * 16)
     return NewTask("a", payload, headers, Schedule(), RetryOverrides(), digest)
 
 
+def head_and_content(task: NewTask, policy: RetryPolicy) -> tuple[bytes, bytes]:
+    headers = pack_headers(task.headers)
+    return pack_head(pack_policy(policy), headers), headers + task.payload
+
+
 def wide(task: NewTask, policy: RetryPolicy) -> bytes:
     """A payload record in the wide layout."""
-    head, content = pack_new_task(task, pack_policy(policy))
+    head, content = head_and_content(task, policy)
     return struct.pack(">BQQQ", 1, 7, 8, 9) + head[:28] + task.digest + head[28:] + content
 
 
 def compact(task: NewTask, policy: RetryPolicy, number: int = 63) -> bytes:
     """A payload record as the enqueue script of this version stores it."""
-    head, content = pack_new_task(task, pack_policy(policy))
+    head, content = head_and_content(task, policy)
     own = head[:28] if number == 63 else b""
     length = head[28:] if task.headers else b""
     first = 128 + number + 64 * bool(task.headers)

@@ -307,7 +307,7 @@ class AdminService:
         """Purge a dead task."""
         problems = Problems()
         check.topic_name(problems, request.topic)
-        check.task_id(problems, request.id)
+        check.name(problems, request.id, "id")
         problems.raise_if_any()
         topic = await self._topics.require(request.topic, call)
         expected = request.expected_revision if request.HasField("expected_revision") else None
@@ -347,7 +347,7 @@ class AdminService:
         """Return one page of a task's history."""
         problems = Problems()
         check.topic_name(problems, request.topic)
-        check.task_id(problems, request.id)
+        check.name(problems, request.id, "id")
         limit = page_size(problems, request)
         before = encode.cursor(request.page_token).id.decode(errors="replace")
         if before and not POSITION.fullmatch(before):
@@ -398,7 +398,7 @@ class AdminService:
         most = LISTED_MAX_COUNT
         check.count(problems, request.workers_limit, "workers_limit", default=0, most=most)
         if request.search:
-            check.task_id(problems, request.search, "search")
+            check.name(problems, request.search, "search")
         problems.raise_if_any()
         return await TopicDetails(self._store, self._workers, request).read(call.half())
 

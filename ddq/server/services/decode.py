@@ -1,26 +1,22 @@
 """Decodes and validates requests of the queue service.
 
-A reader takes a Problems and a message, notes what is wrong, and returns a value that is used only
-if nothing was.
+A reader takes a Problems and a message. It notes each invalid field in the Problems, and returns a
+value that the caller uses only if there was none.
 """
 
 from __future__ import annotations
 
-import functools
-import hashlib
+import dataclasses
 from collections.abc import Callable, Mapping, Sequence
-from operator import attrgetter, methodcaller
-from typing import Any, TypeVar, cast
-
-from google.protobuf.message import Message
+from typing import Any, TypeVar
 
 from ddq.config import DEFAULTS, LIMITS
 from ddq.entropy import Clock, Entropy, uuid7
 from ddq.errors import InvalidArgument
 from ddq.server import validation as check
 from ddq.server.validation import Problems
-from ddq.store.schema.options import pack_options
-from ddq.store.schema.records import DIGEST_BYTES, content_digest, digest_part, pack_headers
+from ddq.store.schema.options import Values, pack_options
+from ddq.store.schema.records import content_digest, pack_headers
 from ddq.store.schema.types import (
     CancelItem,
     Content,
@@ -31,8 +27,8 @@ from ddq.store.schema.types import (
     Settlement,
     SnoozeItem,
 )
-from ddq.task import NO_OVERRIDES, NewTask, OnConflict, Schedule, drop_cause_of
-from ddq.task_options import OPTION_NAMES
+from ddq.task import NO_OVERRIDES, NewTask, OnConflict, RetryOverrides, Schedule, drop_cause_of
+from ddq.task_options import EXPIRE_AFTER
 from ddq.tracing import TRACE_HEADERS
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2
@@ -65,41 +61,6 @@ def many(request: Any, read: Read[T]) -> list[T]:
     return items
 
 
-def settlements(request: pb.BatchAckRequest | pb.BatchReleaseRequest) -> list[Settlement] | None:
-    """Decode a batch that ends attempts, as ``many`` does; return None if ``many`` is needed."""
-    plain = plain_settlements(request)
-    if plain is None:
-        return None
-    problems = Problems()
-    check.topic_name(problems, request.topic)
-    problems.raise_if_any()
-    return plain
-
-
-def plain_settlements(
-    request: pb.BatchAckRequest | pb.BatchReleaseRequest,
-) -> list[Settlement] | None:
-    """Decode valid items with printable ASCII ids; return None if the full decoder is needed."""
-    if isinstance(request, pb.BatchAckRequest) and (
-        any(map(methodcaller("HasField", "result"), request.items))
-        or any(map(attrgetter("result_dropped"), request.items))
-    ):
-        return None
-    items = [Settlement(item.id, item.lease_token) for item in request.items]
-    ids = {task_id for task_id, _ in items}
-    if not 1 <= len(items) <= LIMITS.batch_max_items or len(ids) < len(items):
-        return None
-    for task_id, token in items:
-        if (
-            not 1 <= len(task_id) <= LIMITS.task_id_max_bytes
-            or not task_id.isascii()
-            or not task_id.isprintable()
-            or len(token) != LIMITS.lease_token_bytes
-        ):
-            return None
-    return items
-
-
 def view_is_full(problems: Problems, view: int) -> bool:
     """Return whether a view has the payload."""
     if view not in task_pb2.TaskView.values():
@@ -120,7 +81,7 @@ def page_size(problems: Problems, request: Any) -> int:
 
 def listed_key(problems: Problems, request: Any) -> str:
     """Return the key that a listing is limited to; empty for none."""
-    return check.key(problems, request.key) if request.HasField("key") else ""
+    return check.name(problems, request.key, "key") if request.HasField("key") else ""
 
 
 def topics(problems: Problems, names: Sequence[str], field: str = "topics") -> list[str]:
@@ -154,7 +115,7 @@ def lease_ms(
 def settlement(problems: Problems, item: Any) -> Settlement:
     """Decode a task and its lease token."""
     return Settlement(
-        check.task_id(problems, item.id), check.lease_token(problems, item.lease_token)
+        check.name(problems, item.id, "id"), check.lease_token(problems, item.lease_token)
     )
 
 
@@ -211,7 +172,7 @@ def snooze_item(problems: Problems, item: pb.SnoozeRequest | pb.BatchSnoozeItem)
 def cancel_item(problems: Problems, item: Any) -> CancelItem:
     """Decode a cancel."""
     return CancelItem(
-        check.task_id(problems, item.id),
+        check.name(problems, item.id, "id"),
         item.revoke_lease,
         item.expected_revision if item.HasField("expected_revision") else None,
         expected_functions(problems, item),
@@ -228,35 +189,33 @@ def expected_functions(problems: Problems, item: Any) -> tuple[str, ...]:
 _CONDITIONAL = {OnConflict.REPLACE_IF_SCHEDULED, OnConflict.REPLACE_IF_FINISHED}
 _DEBOUNCING = {OnConflict.DEBOUNCE, OnConflict.DEBOUNCE_OR_FOLLOW}
 REPLACING = _CONDITIONAL | _DEBOUNCING
-"""Forms that may end the task that holds the id: a retry is known by its request_id."""
+"""The modes that may replace an existing task. Only its request_id identifies a retry of one."""
 
-_FAIL = (pb.ON_CONFLICT_UNSPECIFIED, pb.ON_CONFLICT_FAIL)
 _FUNCTIONS_MAX_COUNT = 16
-_NANOS_PER_S = 1_000_000_000
-_NANOS_PER_MS = 1_000_000
-_MS_PER_S = 1_000
-_NO_HEADERS = digest_part(b"")
-_NO_RETRY_POLICY = digest_part(b"")
-_NO_SCHEDULE = digest_part(b"") * 2
-_DELAY = digest_part(b"delay")
-_DUE_TIME = digest_part(b"due_time")
+_MODES = {pb.ON_CONFLICT_UNSPECIFIED: OnConflict.FAIL} | {int(mode): mode for mode in OnConflict}
+
+_SentSchedule = tuple[bytes, bytes]
+"""A schedule as the digest covers it: the name of its field, and the serialized value."""
+_NO_SCHEDULE, _ZERO_DELAY = (b"", b""), (b"delay", b"")
 
 
-def _other_fields(message: type[Message], *known: str) -> tuple[Any, ...]:
-    return tuple(field.name for field in message.DESCRIPTOR.fields if field.name not in known)
+@dataclasses.dataclass(slots=True)
+class _Request:
+    """The values that the tasks of one request share.
 
+    Attributes:
+        schedules, policies: the valid ones so far, by their serialized form. Most tasks of a batch
+            have the same, so each is decoded once.
+    """
 
-# The short decoder names the fields that it reads. Any other field needs the full one.
-_OTHER_ITEM_FIELDS = _other_fields(pb.BatchEnqueueItem, "task", "on_conflict", "expected_functions")
-_OPTIONAL_FIELDS: tuple[Any, ...] = ("retry_policy", *OPTION_NAMES)
-_OTHER_SPEC_FIELDS = _other_fields(
-    task_pb2.TaskSpec, "id", "payload", "headers", "delay", "due_time", *_OPTIONAL_FIELDS
-)
+    topic: bytes
+    now_ms: int
+    schedules: dict[_SentSchedule, Schedule] = dataclasses.field(default_factory=dict)
+    policies: dict[bytes, RetryOverrides] = dataclasses.field(default_factory=dict)
 
 
 class TaskReader:
-    """Decodes new tasks. A short decoder reads valid tasks with the default conflict mode, and the
-    full one all others; tests/service/test_new_tasks.py checks that they agree.
+    """Decodes new tasks.
 
     Args:
         clock: for due times.
@@ -275,10 +234,7 @@ class TaskReader:
         """
         problems = Problems()
         topic = check.topic_name(problems, request.topic)
-        now_ms = self._clock.now_ms()
-        task = _plain_task(_topic_part(topic), request, now_ms) or self._full_task(
-            problems, topic, request, now_ms
-        )
+        task = self._task(problems, request, _Request(topic.encode(), self._clock.now_ms()))
         check.request_id(problems, request.request_id, required=task.on_conflict in REPLACING)
         problems.raise_if_any()
         return task
@@ -293,102 +249,52 @@ class TaskReader:
         """
         problems = Problems()
         topic, items = check.topic_name(problems, request.topic), request.items
-        now_ms = self._clock.now_ms()
         tasks: list[NewTask] = []
         refused: dict[int, InvalidArgument] = {}
-        replaces = False
         if check.batch_size(problems, items, "items"):
-            plain = plain_tasks(request, _topic_part(topic), now_ms)
-            if all(plain):
-                tasks = cast("list[NewTask]", plain)
-                ids = [task.id for task in tasks]
-            else:
-                for position, task in enumerate(plain):
-                    try:
-                        tasks.append(task or self._item(topic, items[position], now_ms))
-                    except InvalidArgument as error:
-                        refused[position] = error
-                replaces = any(task.on_conflict in REPLACING for task in tasks)
-                ids = [item.task.id for item in items]
+            shared, of_item = _Request(topic.encode(), self._clock.now_ms()), Problems()
+            for position, item in enumerate(items):
+                task = self._task(of_item, item, shared)
+                if of_item.count:
+                    refused[position], of_item = of_item.error(), Problems()
+                else:
+                    tasks.append(task)
+            ids = [item.task.id for item in items] if refused else [task.id for task in tasks]
             check.unique_ids(problems, ids, "items")
-        # The message is larger than what counts in it, so most need not be counted.
-        is_long = len(items) > LIMITS.batch_max_items
-        if not is_long and request.ByteSize() > LIMITS.batch_max_bytes:
-            size_bytes = sum(len(each.task.payload) + headers_bytes(each.task) for each in items)
-            if size_bytes > LIMITS.batch_max_bytes:
-                problems.add(
-                    "items",
-                    f"has {size_bytes} bytes of payloads and headers; give at most "
-                    f"{LIMITS.batch_max_bytes}",
-                )
+            _check_batch_bytes(problems, request)
+        replaces = not REPLACING.isdisjoint([task.on_conflict for task in tasks])
         check.request_id(problems, request.request_id, required=replaces)
         problems.raise_if_any()
         return tasks, refused
 
-    def _item(self, topic: str, item: pb.BatchEnqueueItem, now_ms: int) -> NewTask:
-        problems = Problems()
-        task = self._full_task(problems, topic, item, now_ms)
-        problems.raise_if_any()
-        return task
-
-    def _full_task(
-        self,
-        problems: Problems,
-        topic: str,
-        item: pb.EnqueueRequest | pb.BatchEnqueueItem,
-        now_ms: int,
+    def _task(
+        self, problems: Problems, item: pb.EnqueueRequest | pb.BatchEnqueueItem, request: _Request
     ) -> NewTask:
-        """Decode and validate every field of a task."""
+        """Decode and validate one task."""
         spec = item.task
-        mode = check.enum(
-            problems, item.on_conflict, OnConflict, "on_conflict", default=OnConflict.FAIL
-        )
-        expected_revision = item.expected_revision if item.HasField("expected_revision") else None
-        if expected_revision is not None and mode not in _CONDITIONAL:
-            problems.add(
-                "expected_revision",
-                "requires on_conflict REPLACE_IF_SCHEDULED or REPLACE_IF_FINISHED",
-            )
-        functions = expected_functions(problems, item)
-        if functions and mode not in REPLACING:
-            problems.add("expected_functions", "requires an on_conflict that replaces a task")
-        limit_ms = 0
-        has_limit = item.HasField("debounce_limit")
-        if has_limit and mode not in _DEBOUNCING:
-            problems.add("debounce_limit", "requires on_conflict DEBOUNCE or DEBOUNCE_OR_FOLLOW")
-        elif has_limit or mode is OnConflict.DEBOUNCE:
-            limit_ms = check.duration_ms(
-                problems,
-                item.debounce_limit,
-                "debounce_limit",
-                least_ms=LIMITS.debounce_limit_min_ms,
-                most_ms=LIMITS.delay_max_ms,
-            )
-        if mode in _DEBOUNCING and not spec.id:
-            problems.add("task.id", f"is empty; {mode.name} needs the id of the task to replace")
-        requested = _as_requested(problems, item)
-        with problems.within("task"):
-            if spec.id:
-                check.task_id(problems, spec.id)
-            with problems.within("retry_policy"):
-                policy = check.retry_policy(problems, spec.retry_policy)
-            values = check.options(problems, spec)
-            options = b"" if problems else pack_options(values)
-            topic_part = _topic_part(topic)
-            return NewTask(
-                id=spec.id or uuid7(now_ms, self._entropy),
-                payload=check.payload(problems, spec.payload),
-                headers=check.headers(problems, spec.headers),
-                schedule=check.schedule(problems, spec, now_ms),
-                retry_policy=policy,
-                # The digest of a task that is rejected is not used, and could take seconds.
-                digest=b"" if problems else _accepted_digests(topic_part, requested, options),
-                on_conflict=mode,
-                expected_revision=expected_revision,
-                debounce_limit_ms=limit_ms,
-                options=options,
-                expected_functions=functions,
-            )
+        task_id = spec.id
+        mode, revision, limit_ms, functions = _conflict_terms(problems, item, task_id)
+        requested = _requested_delay(problems, item) if item.HasField("requested_delay") else None
+        problems.path.append("task")
+        if task_id:
+            check.name(problems, task_id, "id")
+        policy, sent_policy = NO_OVERRIDES, b""
+        if spec.HasField("retry_policy"):
+            policy, sent_policy = _retry_policy(problems, spec, request)
+        values = check.options(problems, spec)
+        payload = check.payload(problems, spec.payload)
+        headers = check.headers(problems, given) if (given := spec.headers) else {}
+        schedule, sent = _schedule(problems, spec, request)
+        problems.path.pop()
+        options = digest = b""
+        # An invalid task needs no digest, and hashing an oversized one could take seconds.
+        if not problems.count:
+            options, sent = pack_options(values) if values else b"", requested or sent
+            digest = _digests(request.topic, payload, headers, sent, sent_policy, options, values)
+        return NewTask(
+            task_id or uuid7(request.now_ms, self._entropy), payload, headers, schedule, policy,
+            digest, mode, revision, limit_ms, options, functions,
+        )  # fmt: skip
 
     def continuation(self, problems: Problems, request: pb.RunAgainRequest) -> Continuation:
         """Decode an ack and the next run of its task."""
@@ -406,89 +312,91 @@ class TaskReader:
         return Continuation(settled.id, settled.token, schedule, content)
 
 
-def plain_tasks(
-    request: pb.BatchEnqueueRequest, topic_part: bytes, now_ms: int
-) -> list[NewTask | None]:
-    """Decode the tasks of a batch by the short path; None for those that it gives up on.
+def _conflict_terms(
+    problems: Problems, item: pb.EnqueueRequest | pb.BatchEnqueueItem, task_id: str
+) -> tuple[OnConflict, int | None, int, tuple[str, ...]]:
+    """Decode on_conflict, expected_revision, debounce_limit and expected_functions."""
+    mode = _MODES.get(item.on_conflict) or check.enum(
+        problems, item.on_conflict, OnConflict, "on_conflict", default=OnConflict.FAIL
+    )
+    revision = item.expected_revision if item.HasField("expected_revision") else None
+    if revision is not None and mode not in _CONDITIONAL:
+        problems.add(
+            "expected_revision", "requires on_conflict REPLACE_IF_SCHEDULED or REPLACE_IF_FINISHED"
+        )
+    functions = expected_functions(problems, item) if item.expected_functions else ()
+    if functions and mode not in REPLACING:
+        problems.add("expected_functions", "requires an on_conflict that replaces a task")
+    limit_ms, has_limit = 0, item.HasField("debounce_limit")
+    if mode in _DEBOUNCING:
+        if has_limit or mode is OnConflict.DEBOUNCE:
+            limit_ms = check.duration_ms(
+                problems,
+                item.debounce_limit,
+                "debounce_limit",
+                least_ms=LIMITS.debounce_limit_min_ms,
+                most_ms=LIMITS.delay_max_ms,
+            )
+        if not task_id:
+            problems.add("task.id", f"is empty; {mode.name} needs the id of the task to replace")
+    elif has_limit:
+        problems.add("debounce_limit", "requires on_conflict DEBOUNCE or DEBOUNCE_OR_FOLLOW")
+    return mode, revision, limit_ms, functions
 
-    Args:
-        topic_part: the topic as a part of the digest.
-    """
-    return [_plain_task(topic_part, item, now_ms) for item in request.items]
+
+def _requested_delay(
+    problems: Problems, item: pb.EnqueueRequest | pb.BatchEnqueueItem
+) -> _SentSchedule:
+    """Decode the delay that the digest covers instead of the task's due time."""
+    if not item.task.HasField("due_time"):
+        problems.add("requested_delay", "requires task.due_time")
+    delay = item.requested_delay
+    check.duration_ms(problems, delay, "requested_delay", least_ms=0, most_ms=LIMITS.delay_max_ms)
+    return b"delay", delay.SerializeToString()
 
 
-def _plain_task(
-    topic_part: bytes, item: pb.EnqueueRequest | pb.BatchEnqueueItem, now_ms: int
-) -> NewTask | None:
-    """Decode an item that has only a task, by the short path; else return None."""
-    if (
-        item.on_conflict not in _FAIL
-        or item.expected_functions
-        or any(map(item.HasField, _OTHER_ITEM_FIELDS))
-    ):
-        return None
-    return plain_spec(item.task, topic_part, now_ms)
+def _retry_policy(
+    problems: Problems, spec: task_pb2.TaskSpec, request: _Request
+) -> tuple[RetryOverrides, bytes]:
+    """Return a task's retry policy, decoded and as it was sent."""
+    sent = spec.retry_policy.SerializeToString()
+    policy = request.policies.get(sent)
+    if policy is None:
+        with problems.within("retry_policy"):
+            policy = check.retry_policy(problems, spec.retry_policy)
+        if not problems.count:
+            request.policies[sent] = policy
+    return policy, sent
 
 
-def plain_spec(spec: task_pb2.TaskSpec, topic_part: bytes, now_ms: int) -> NewTask | None:
-    """Decode a valid task with an ASCII id; else return None."""
-    task_id, payload = spec.id, spec.payload
-    if (
-        any(map(spec.HasField, _OTHER_SPEC_FIELDS))
-        or not 1 <= len(task_id) <= LIMITS.task_id_max_bytes
-        or not task_id.isascii()
-        or not task_id.isprintable()
-        or len(payload) > LIMITS.payload_max_bytes
-    ):
-        return None
+def _schedule(
+    problems: Problems, spec: task_pb2.TaskSpec, request: _Request
+) -> tuple[Schedule, _SentSchedule]:
+    """Return a task's schedule, decoded and as it was sent."""
     kind = spec.WhichOneof("schedule")
-    if kind == "due_time":
-        due_time = spec.due_time
-        due_ms = due_time.seconds * _MS_PER_S - -due_time.nanos // _NANOS_PER_MS
-        if (
-            not 0 <= due_time.nanos < _NANOS_PER_S
-            or due_time.seconds < 0
-            or due_ms > now_ms + LIMITS.delay_max_ms
-        ):
-            return None
-        schedule = Schedule(due_ms, absolute=True)
-        when = _DUE_TIME + digest_part(due_time.SerializeToString(deterministic=True))
-    elif kind == "delay":
-        delay = spec.delay
-        delay_ms = delay.seconds * _MS_PER_S - -delay.nanos // _NANOS_PER_MS
-        if (
-            delay.seconds < 0
-            or not 0 <= delay.nanos < _NANOS_PER_S
-            or delay_ms > LIMITS.delay_max_ms
-        ):
-            return None
-        schedule = Schedule(delay_ms)
-        when = _DELAY + digest_part(delay.SerializeToString(deterministic=True))
-    else:
-        schedule, when = Schedule(), _NO_SCHEDULE
-    if spec.headers or any(map(spec.HasField, _OPTIONAL_FIELDS)):
-        problems = Problems()
-        headers, values = check.headers(problems, spec.headers), check.options(problems, spec)
-        policy = check.retry_policy(problems, spec.retry_policy)
-        if problems:
-            return None
-        options = pack_options(values)
-        digest = _accepted_digests(topic_part, spec, options)
-        return NewTask(task_id, payload, headers, schedule, policy, digest, options=options)
-    size = len(payload).to_bytes(8, "big")  # digest_part, without its copy of the payload
-    digested = b"".join((topic_part, size, payload, _NO_HEADERS, when, _NO_RETRY_POLICY))
-    digest = hashlib.sha256(digested).digest()[:DIGEST_BYTES]
-    return NewTask(task_id, payload, {}, schedule, NO_OVERRIDES, digest)
+    sent = (kind.encode(), getattr(spec, kind).SerializeToString()) if kind else _NO_SCHEDULE
+    schedule = request.schedules.get(sent)
+    if schedule is None:
+        schedule = check.schedule(problems, spec, request.now_ms)
+        if not problems.count:
+            request.schedules[sent] = schedule
+    return schedule, sent
 
 
-@functools.lru_cache(maxsize=256)
-def _topic_part(topic: str) -> bytes:
-    return digest_part(topic.encode())
-
-
-def headers_bytes(spec: task_pb2.TaskSpec) -> int:
-    """Return the size of a task's headers."""
-    return sum(len(key.encode()) + len(value.encode()) for key, value in spec.headers.items())
+def _check_batch_bytes(problems: Problems, request: pb.BatchEnqueueRequest) -> None:
+    """Check the total size of a batch's payloads and headers."""
+    if request.ByteSize() <= LIMITS.batch_max_bytes:
+        return
+    size_bytes = 0
+    for item in request.items:
+        headers = item.task.headers.items()
+        size_bytes += len(item.task.payload) + sum(len((k + v).encode()) for k, v in headers)
+    if size_bytes > LIMITS.batch_max_bytes:
+        problems.add(
+            "items",
+            f"has {size_bytes} bytes of payloads and headers; give at most "
+            f"{LIMITS.batch_max_bytes}",
+        )
 
 
 def _digested_headers(headers: Mapping[str, str]) -> bytes:
@@ -498,57 +406,28 @@ def _digested_headers(headers: Mapping[str, str]) -> bytes:
     return pack_headers({k: v for k, v in headers.items() if k not in TRACE_HEADERS})
 
 
-def task_digest(topic: str, spec: task_pb2.TaskSpec) -> bytes:
-    """Hash a valid task as it was sent, so that a retry with the same delay matches."""
-    options = pack_options(check.options(Problems(), spec))
-    return _digest(_topic_part(topic), spec, _digested_headers(spec.headers), options)
+def _digests(
+    topic: bytes,
+    payload: bytes,
+    headers: Mapping[str, str],
+    schedule: _SentSchedule,
+    policy: bytes,
+    options: bytes,
+    values: Values,
+) -> bytes:
+    """Return the digest to store, followed by another that the same task may be stored with.
 
-
-def _as_requested(
-    problems: Problems, item: pb.EnqueueRequest | pb.BatchEnqueueItem
-) -> task_pb2.TaskSpec:
-    """Return the task for its digest: with ``requested_delay``, if set, instead of its due time."""
-    if not item.HasField("requested_delay"):
-        return item.task
-    if not item.task.HasField("due_time"):
-        problems.add("requested_delay", "requires task.due_time")
-    delay = item.requested_delay
-    check.duration_ms(problems, delay, "requested_delay", least_ms=0, most_ms=LIMITS.delay_max_ms)
-    spec = task_pb2.TaskSpec()
-    spec.CopyFrom(item.task)
-    spec.delay.CopyFrom(delay)
-    return spec
-
-
-def _accepted_digests(topic_part: bytes, spec: task_pb2.TaskSpec, options: bytes) -> bytes:
-    """Return the digest to store, followed by another that the same task may be stored with."""
-    digest = _digest(topic_part, spec, _digested_headers(spec.headers), options)
-    is_immediate = not (spec.HasField("due_time") or spec.delay.seconds or spec.delay.nanos)
-    if is_immediate and spec.HasField("expire_after"):
+    A digest covers the task as it was sent, so that a retry with the same delay matches.
+    """
+    packed = _digested_headers(headers) if headers else b""
+    # The digest of a task without options has no part for them, not even an empty one.
+    rest = (policy, options) if options else (policy,)
+    digest = content_digest(topic, payload, packed, *schedule, *rest)
+    if EXPIRE_AFTER in values and schedule in (_NO_SCHEDULE, _ZERO_DELAY):
         # To keep the deadline, an outbox sends a task without a schedule with requested_delay 0.
-        other = task_pb2.TaskSpec()
-        other.CopyFrom(spec)
-        if spec.HasField("delay"):
-            other.ClearField("delay")
-        else:
-            other.delay.SetInParent()
-        digest += _digest(topic_part, other, _digested_headers(spec.headers), options)
-    elif "traceparent" in spec.headers:
+        other = _ZERO_DELAY if schedule == _NO_SCHEDULE else _NO_SCHEDULE
+        digest += content_digest(topic, payload, packed, *other, *rest)
+    elif "traceparent" in headers:
         # A digest that was stored in format 1 may include the trace headers.
-        digest += _digest(topic_part, spec, pack_headers(spec.headers), options)
+        digest += content_digest(topic, payload, pack_headers(headers), *schedule, *rest)
     return digest
-
-
-def _digest(topic_part: bytes, spec: task_pb2.TaskSpec, headers: bytes, options: bytes) -> bytes:
-    kind = spec.WhichOneof("schedule") or ""
-    when = getattr(spec, kind).SerializeToString(deterministic=True) if kind else b""
-    parts = (
-        spec.payload,
-        headers,
-        kind.encode(),
-        when,
-        spec.retry_policy.SerializeToString(deterministic=True),
-        # Not an empty part: stored digests of tasks without options have no such part.
-        *([options] if options else []),
-    )
-    return hashlib.sha256(b"".join([topic_part, *map(digest_part, parts)])).digest()[:DIGEST_BYTES]

@@ -1,8 +1,11 @@
 """Encodes the store's results as protobuf messages and page tokens.
 
-What a reply has for each task of a batch is written into the reply field by field, by functions
-named put_…: a message from keyword arguments, copied into its parent, takes two to three times as
-long.
+Functions named put_… write into an existing message. Building a message from keyword arguments and
+copying it into its parent takes two to three times as long.
+
+The reply to a batch is built from one message with a single item. For each task, only the fields
+that differ from the previous task are written, and the message is serialized. Protobuf reads
+concatenated messages as one message that has the items of all.
 """
 
 from __future__ import annotations
@@ -10,17 +13,18 @@ from __future__ import annotations
 import base64
 import functools
 import json
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict
-from typing import Any, TypeVar
+from operator import itemgetter
+from typing import Any, TypeVar, cast
 
 from google.protobuf.duration_pb2 import Duration
-from google.protobuf.internal.containers import RepeatedCompositeFieldContainer
 from google.protobuf.message import Message
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from ddq.config import LIMITS
 from ddq.errors import FieldViolation, InvalidArgument
+from ddq.serialized import serialized
 from ddq.server.status import OK, to_status
 from ddq.store.queries import Transition
 from ddq.store.runtime.status import StoreStatus
@@ -28,11 +32,13 @@ from ddq.store.scheduler_api import Survey
 from ddq.store.schema.options import unpack_options
 from ddq.store.schema.types import Changed, Cursor, Enqueued, Leased, Order, Removed
 from ddq.task import Outcome, Receipt, RetryPolicy, Task, TaskState, Topic, TopicSettings
-from ddq.task_options import OPTION_NAMES, Kind
+from ddq.task_options import OPTIONS, Kind
 from ddq.v1 import delay_queue_admin_service_pb2 as admin_pb2
 from ddq.v1 import delay_queue_service_pb2 as pb
-from ddq.v1 import delay_queue_service_pb2 as queue_pb2
 from ddq.v1 import task_pb2, topic_pb2
+
+R = TypeVar("R", bound=Message)
+V = TypeVar("V")
 
 
 def timestamp(ms: int) -> Timestamp:
@@ -51,13 +57,12 @@ def duration(ms: int) -> Duration:
 
 def put_timestamp(target: Timestamp, ms: int) -> None:
     """Set ms since 1970."""
-    seconds, ms = divmod(ms, 1_000)
-    target.seconds = seconds
-    target.nanos = ms * 1_000_000
+    target.seconds = ms // 1_000
+    target.nanos = ms % 1_000 * 1_000_000
 
 
 def put_duration(target: Duration, ms: int) -> None:
-    """Set ms; nothing is negative."""
+    """Set a duration in ms; a negative one becomes zero."""
     seconds, ms = divmod(ms, 1_000) if ms > 0 else (0, 0)
     target.seconds = seconds
     target.nanos = ms * 1_000_000
@@ -99,60 +104,89 @@ def retry_policy(value: RetryPolicy) -> task_pb2.RetryPolicy:
     )
 
 
-def put_task(target: task_pb2.Task, value: Task) -> None:  # noqa: PLR0912 - one branch per field
-    """Set a task as the view that it was read in allows."""
-    target.topic = value.topic
-    target.id = value.id
-    target.state = state(value.state)
-    target.revision = value.revision
-    target.incarnation = value.incarnation
-    target.promotion = value.promotion
-    target.attempt = value.attempt
-    target.run = value.run
-    target.payload_size_bytes = value.payload_size_bytes
-    put_timestamp(target.due_time, value.due_ms)
-    if value.payload:
-        target.payload = value.payload
-    if value.headers:
-        target.headers.update(value.headers)
-    if value.last_error:
-        target.last_error = value.last_error
-    if value.snoozes:
-        target.snoozes = value.snoozes
-    if value.created_ms:
-        put_timestamp(target.create_time, value.created_ms)
-    if value.updated_ms:
-        put_timestamp(target.update_time, value.updated_ms)
-    if value.lease_expiry_ms:
-        put_timestamp(target.lease_expire_time, value.lease_expiry_ms)
-    if value.retry_policy is not None:
-        target.retry_policy.CopyFrom(retry_policy(value.retry_policy))
-    if value.snooze_reason:
-        target.snooze_reason = value.snooze_reason
-    if value.deadline_ms:
-        put_timestamp(target.deadline, value.deadline_ms)
-    if value.options:
-        _put_options(target, value.options)
-    if value.has_successor:
-        target.has_successor = True
-    if value.cancel_requested:
-        target.cancel_requested = True
-    if value.first_due_ms:
-        put_timestamp(target.first_due_time, value.first_due_ms)
+def _put_time(target: Any, name: str, ms: int) -> None:
+    if ms:
+        put_timestamp(getattr(target, name), ms)
+    else:
+        target.ClearField(name)
 
 
-def _put_options(target: task_pb2.Task, block: bytes) -> None:
-    for option, value in unpack_options(block).items():
-        if isinstance(value, str) or option.kind is Kind.COUNT:
+def _put_due_time(target: Any, name: str, ms: int) -> None:
+    put_timestamp(getattr(target, name), ms)
+
+
+def _put_headers(target: Any, name: str, headers: Mapping[str, str]) -> None:
+    target.ClearField(name)
+    target.headers.update(headers)
+
+
+def _put_policy(target: Any, name: str, policy: RetryPolicy | None) -> None:
+    if policy is None:
+        target.ClearField(name)
+    else:
+        target.retry_policy.CopyFrom(retry_policy(policy))
+
+
+def _put_options(target: Any, _: str, block: bytes) -> None:
+    values = unpack_options(block)
+    for option in OPTIONS:
+        value = values.get(option)
+        if value is None:
+            target.ClearField(option.name)
+        elif isinstance(value, str) or option.kind is Kind.COUNT:
             setattr(target, option.name, value)
         else:
             put_duration(getattr(target, option.name), value)
 
 
+_SHARED_FIELDS: dict[str, tuple[str, Callable[[Any, str, Any], None]]] = {
+    "topic": ("topic", setattr),
+    "state": ("state", setattr),
+    "promotion": ("promotion", setattr),
+    "attempt": ("attempt", setattr),
+    "run": ("run", setattr),
+    "last_error": ("last_error", setattr),
+    "snoozes": ("snoozes", setattr),
+    "snooze_reason": ("snooze_reason", setattr),
+    "has_successor": ("has_successor", setattr),
+    "cancel_requested": ("cancel_requested", setattr),
+    "due_ms": ("due_time", _put_due_time),
+    "first_due_ms": ("first_due_time", _put_time),
+    "created_ms": ("create_time", _put_time),
+    "updated_ms": ("update_time", _put_time),
+    "lease_expiry_ms": ("lease_expire_time", _put_time),
+    "deadline_ms": ("deadline", _put_time),
+    "headers": ("headers", _put_headers),
+    "retry_policy": ("retry_policy", _put_policy),
+    "options": ("", _put_options),
+}
+"""The fields of a Task that are often equal within a batch: their name in ddq.v1.Task, and the
+function that overwrites them."""
+_shared_values = itemgetter(*map(Task._fields.index, _SHARED_FIELDS))
+_UNWRITTEN = (object(),) * len(_SHARED_FIELDS)
+
+
+def _put_task(
+    target: task_pb2.Task, value: Task, written: tuple[object, ...] = _UNWRITTEN
+) -> tuple[object, ...]:
+    """Write a task over the previous one, and return the ``written`` for the next call."""
+    target.id = value.id
+    target.revision = value.revision
+    target.incarnation = value.incarnation
+    target.payload = value.payload or b""
+    target.payload_size_bytes = value.payload_size_bytes
+    shared: tuple[object, ...] = _shared_values(value)
+    if shared != written:
+        for (name, put), new, old in zip(_SHARED_FIELDS.values(), shared, written, strict=True):
+            if new is not old and new != old:
+                put(target, name, new)
+    return shared
+
+
 def task(value: Task) -> task_pb2.Task:
     """Encode a task as the view that it was read in allows."""
     message = task_pb2.Task()
-    put_task(message, value)
+    _put_task(message, value)
     return message
 
 
@@ -167,29 +201,36 @@ def task_with_result(value: Task) -> task_pb2.Task:
     return message
 
 
-def put_leased_tasks(
-    target: RepeatedCompositeFieldContainer[queue_pb2.LeasedTask], leases: Iterable[Leased]
-) -> None:
-    """Append tasks and their leases."""
-    written: Receipt | None = None
-    message = task_pb2.Receipt()
+def leased_tasks(kind: type[R], leases: Iterable[Leased]) -> R:
+    """Encode a RetrieveResponse or a StreamRetrieveResponse."""
+    response: Any = kind()
+    message = response.tasks.add()
+    target, parts = message.task, []
+    written: tuple[object, ...] = _UNWRITTEN
+    terms = None
     for lease in leases:
-        if lease.receipt is not written:
-            # Tasks that one script leased share a receipt.
-            written = lease.receipt
-            message = receipt(written) or message
-        leased = target.add()
-        put_task(leased.task, lease.task)
-        leased.lease_token = lease.token
-        put_timestamp(leased.lease_expire_time, lease.expiry_ms)
-        put_duration(leased.lease_remaining, lease.expiry_ms - lease.receipt.store_ms)
-        leased.receipt.CopyFrom(message)
-        if lease.max_run_ms:
-            put_duration(leased.max_run, lease.max_run_ms)
-        leased.has_delivery_limits = lease.is_limited
-        if lease.topic_max_attempts:
-            leased.topic_max_attempts = lease.topic_max_attempts
-            leased.has_topic_attempts = lease.has_topic_attempts
+        written = _put_task(target, lease.task, written)
+        message.lease_token = lease.token
+        message.has_topic_attempts = lease.has_topic_attempts
+        if lease[2:] != terms:  # all but the task and the token
+            terms = lease[2:]
+            _put_lease_terms(message, lease)
+        parts.append(response.SerializeToString())
+    return serialized(kind, b"".join(parts))
+
+
+def _put_lease_terms(target: pb.LeasedTask, lease: Leased) -> None:
+    """Overwrite the fields that are equal for all leases of one script."""
+    put_timestamp(target.lease_expire_time, lease.expiry_ms)
+    put_duration(target.lease_remaining, lease.expiry_ms - lease.receipt.store_ms)
+    put_receipt(target.receipt, lease.receipt)
+    target.has_delivery_limits = lease.is_limited
+    target.ClearField("max_run")
+    if lease.max_run_ms:
+        put_duration(target.max_run, lease.max_run_ms)
+    target.ClearField("topic_max_attempts")
+    if lease.topic_max_attempts:
+        target.topic_max_attempts = lease.topic_max_attempts
 
 
 def topic_settings(value: TopicSettings) -> topic_pb2.TopicSettings:
@@ -383,10 +424,10 @@ def cursor(token: str) -> Cursor:
         raise InvalidArgument(f"page_token: {description}", violations=(violation,)) from error
 
 
-# Results: what a request about one task, or a batch's item, is answered with.
+# Results: the reply to a request for one task, or to one item of a batch.
 
 
-def put_enqueued(target: queue_pb2.EnqueueResult, value: Enqueued, _: Receipt | None) -> None:
+def put_enqueued(target: pb.EnqueueResult, value: Enqueued, _: Receipt | None) -> None:
     """Set the result of an enqueue."""
     target.id = value.id
     target.created = value.created
@@ -398,21 +439,14 @@ def put_enqueued(target: queue_pb2.EnqueueResult, value: Enqueued, _: Receipt | 
         target.is_successor = True
 
 
-def put_revision(
-    target: queue_pb2.AckResult | queue_pb2.ReleaseResult, changed: Changed, _: Receipt | None
-) -> None:
-    """Set the result of a plain ack or a release."""
-    target.revision = changed.revision
-
-
-def put_acked(target: queue_pb2.AckResult, changed: Changed, _: Receipt | None) -> None:
-    """Set the reply to an ack that may have carried a result."""
+def put_settled(target: Any, changed: Changed, _: Receipt | None) -> None:
+    """Set the result of an ack or a release."""
     target.revision = changed.revision
     if changed.result_status is not None:
-        target.result_status = task_pb2.ResultStatus.ValueType(changed.result_status)
+        target.result_status = changed.result_status
 
 
-def put_nacked(target: queue_pb2.NackResult, changed: Changed, _: Receipt | None) -> None:
+def put_nacked(target: pb.NackResult, changed: Changed, _: Receipt | None) -> None:
     """Set the result of a nack."""
     target.state = state(changed.state)
     target.revision = changed.revision
@@ -420,14 +454,14 @@ def put_nacked(target: queue_pb2.NackResult, changed: Changed, _: Receipt | None
         put_timestamp(target.due_time, changed.at_ms)
 
 
-def put_snoozed(target: queue_pb2.SnoozeResult, changed: Changed, _: Receipt | None) -> None:
+def put_snoozed(target: pb.SnoozeResult, changed: Changed, _: Receipt | None) -> None:
     """Set the result of a snooze."""
     target.revision = changed.revision
     if changed.state is TaskState.SCHEDULED:
         put_timestamp(target.due_time, changed.at_ms)
 
 
-def put_extended(target: queue_pb2.ExtendResult, changed: Changed, receipt: Receipt | None) -> None:
+def put_extended(target: pb.ExtendResult, changed: Changed, receipt: Receipt | None) -> None:
     """Set the result of an extend."""
     assert receipt is not None  # a value comes from a script
     put_timestamp(target.lease_expire_time, changed.at_ms)
@@ -435,60 +469,51 @@ def put_extended(target: queue_pb2.ExtendResult, changed: Changed, receipt: Rece
     target.revision = changed.revision
 
 
-def put_cancelled(target: queue_pb2.CancelResult, removed: Removed, _: Receipt | None) -> None:
+def put_cancelled(target: pb.CancelResult, removed: Removed, _: Receipt | None) -> None:
     """Set the result of a cancel."""
     target.already_cancelled = removed.already
     target.revision = removed.revision
     target.incarnation = removed.incarnation
 
 
-R = TypeVar("R", bound=Message)
-V = TypeVar("V")
-
 Put = Callable[[Any, V, Receipt | None], None]
 """Sets the result about one item: the message, the value, and the receipt of its script."""
 
 
-KNOWN_OPTIONS = pb.BatchEnqueueResponse(known_options=OPTION_NAMES).SerializeToString()
-"""The rest of a serialized BatchEnqueueResponse, behind its results."""
+def reply(kind: type[R], outcome: Outcome[V], put: Put[V], **fields: Any) -> R:
+    """Encode the response to a request for one task, or raise the task's error."""
+    value, error, its_receipt = outcome
+    if error is not None:
+        raise error
+    response: Any = kind(**fields)
+    put(response.result, cast("V", value), its_receipt)
+    put_receipt(response.receipt, its_receipt)
+    return cast("R", response)
 
 
-def enqueue_results(outcomes: Sequence[Outcome[Enqueued]]) -> bytes:
-    """Return a BatchEnqueueResponse with these results, serialized."""
-    return answered(pb.BatchEnqueueResponse(), outcomes, put_enqueued).SerializeToString()
-
-
-def settled_results(outcomes: Sequence[Outcome[Changed]]) -> bytes:
-    """Serialize a BatchAckResponse, or the identical BatchReleaseResponse."""
-    return answered(pb.BatchAckResponse(), outcomes, put_revision).SerializeToString()
-
-
-def leased_tasks(leases: Sequence[Leased]) -> bytes:
-    """Serialize a RetrieveResponse, or the identical StreamRetrieveResponse."""
-    response = pb.RetrieveResponse()
-    put_leased_tasks(response.tasks, leases)
-    return response.SerializeToString()
-
-
-def answered(response: R, outcomes: Sequence[Outcome[V]], put: Put[V]) -> R:
-    """Return a batch's response with one result per item, in order, each with its own status.
-
-    Items that one script answered share a receipt, so most results begin as copies of one message.
+def batch_reply(kind: type[R], outcomes: Iterable[Outcome[Any]], put: Put[V], **fields: Any) -> R:
+    """Encode the response to a batch: one result per item, in order, each with its own status.
 
     Args:
         put: sets the result of an item that is OK.
+        fields: the other fields of the response.
     """
-    results: Any = response.results  # type: ignore[attr-defined]
-    current: Receipt | None = None
-    common: Any = None
-    for outcome in outcomes:
-        answer = results.add()
-        if common is None or outcome.receipt is not current:
-            current = outcome.receipt
-            common = type(answer)(status=OK, receipt=receipt(current))
-        answer.CopyFrom(common)
-        if outcome.error is not None:
-            answer.status.CopyFrom(to_status(outcome.error))
-        else:
-            put(answer.result, outcome.unwrap(), current)
-    return response
+    response: Any = kind()
+    item = response.results.add(status=OK)
+    result, written, parts = item.result, None, []
+    for value, error, its_receipt in outcomes:
+        if error is not None:
+            failed: Any = kind()
+            failed.results.add(status=to_status(error), receipt=receipt(its_receipt))
+            parts.append(failed.SerializeToString())
+            continue
+        if its_receipt is not written:
+            written = its_receipt
+            item.ClearField("receipt")
+            put_receipt(item.receipt, written)
+        result.Clear()
+        put(result, value, its_receipt)
+        parts.append(response.SerializeToString())
+    if fields:
+        parts.append(kind(**fields).SerializeToString())
+    return serialized(kind, b"".join(parts))

@@ -9,7 +9,6 @@ from contextlib import ExitStack, suppress
 
 from ddq.config import LIMITS
 from ddq.errors import LeaseLost
-from ddq.serialized import serialized
 from ddq.server.delivery.fetch import Attempt, CancelToken, Wanted
 from ddq.server.delivery.liveness import Liveness
 from ddq.server.delivery.long_poll import Retrieval, StreamWaiter
@@ -253,7 +252,7 @@ class Streams:
             credit.take(leases)
             liveness.watch(leases)
             try:
-                await write(serialized(pb.StreamRetrieveResponse, leased_tasks(leases)))
+                await write(leased_tasks(pb.StreamRetrieveResponse, leases))
             except Exception:
                 # The call had ended. After a cancelled write the client may have the reply.
                 offers.withdraw_all()

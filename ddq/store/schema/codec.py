@@ -1,31 +1,33 @@
-"""Encodes the arguments and decodes the results of enqueue, retrieve, ack and release."""
+"""Encodes the arguments of enqueue, ack and release, and decodes the leases of retrieve."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+import logging
+from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import Any
 
-from ddq.store.schema.keys import pack_id, pack_ids
+from ddq.errors import StoreMalformed
+from ddq.store.schema.keys import pack_id, pack_ids, unpack_id
 from ddq.store.schema.options import REPEATS_TOPIC
 from ddq.store.schema.records import (
     DIGEST_BYTES,
+    lease_token,
     pack_functions,
-    pack_headers_length,
-    pack_new_task,
+    pack_head,
+    pack_headers,
     pack_policy,
     pack_result,
-    pack_topic_policy,
     result_status,
+    unpack_task,
 )
 from ddq.store.schema.types import (
+    ENVELOPE_BYTES,
     Changed,
     Leased,
-    ResultSettled,
+    NackItem,
     ResultSettlement,
     Settlement,
-    content_bytes,
-    envelope_bytes,
 )
 from ddq.task import (
     NO_OVERRIDES,
@@ -34,14 +36,16 @@ from ddq.task import (
     Receipt,
     RetryOverrides,
     RetryPolicy,
-    Schedule,
     TaskState,
+    Topic,
 )
+
+log = logging.getLogger("ddq.store.jobstore")
 
 Args = list[str | bytes | int]
 
 _DEFAULTS = tuple(NewTask._field_defaults.values())
-"""The last fields of a plain task. Any other value there needs the full path."""
+"""The values of a NewTask's last fields if the producer has set none of them."""
 
 _CONFLICT_MODES = {
     OnConflict.FAIL: "fail",
@@ -54,109 +58,87 @@ _CONFLICT_MODES = {
 
 
 def arguments(tasks: Sequence[NewTask], of_topic: RetryPolicy) -> Args:
-    """Return the enqueue script's arguments, given the topic's retry policy."""
-    return [
-        _plain_head(of_topic),
-        *task_arguments(
-            tasks,
-            lambda task: _full_task_arguments(task, of_topic),
-            lambda overrides: b"".join(_policy_and_option(overrides, of_topic)),
-        ),
-    ]
-
-
-@lru_cache(maxsize=256)
-def _plain_head(of_topic: RetryPolicy) -> bytes:
-    return pack_topic_policy(of_topic) + pack_headers_length(0)
-
-
-def task_arguments(
-    tasks: Sequence[NewTask],
-    any_task: Callable[[NewTask], Args],
-    pack_overrides: Callable[[RetryOverrides], bytes] | None = None,
-) -> Args:
-    """Return the script's arguments for each task.
-
-    Args:
-        any_task: the arguments for a task that is not plain: it has more than a payload and a
-            schedule.
-        pack_overrides: packs a task's retry policy, followed by its internal option if it has one.
-            Given this, the compiled function calls ``any_task`` only for the conflict modes other
-            than FAIL.
-    """
-    del pack_overrides
-    args: Args = []
+    """Return the arguments of enqueue.lua that follow the request_id, given the topic's policy."""
+    overrides = NO_OVERRIDES
+    policy = _packed_policy(overrides, of_topic)
+    args: Args = [pack_head(policy[0], b"")]
     for task_id, task in zip(pack_ids([task.id for task in tasks]), tasks, strict=True):
-        if (
-            task.retry_policy is not NO_OVERRIDES
-            or task.headers
-            or task[-len(_DEFAULTS) :] != _DEFAULTS
-        ):
-            args += any_task(task)
-        else:
-            schedule = task.schedule  # _when, inlined: this runs for each task
-            when = schedule.value_ms if schedule.absolute else f"+{schedule.value_ms}"
-            args += (task_id, when, task.digest, b"", task.payload)
+        if task.retry_policy is not overrides:
+            overrides = task.retry_policy
+            policy = _packed_policy(overrides, of_topic)
+        headers = pack_headers(task.headers) if task.headers else b""
+        has_terms = headers or overrides is not NO_OVERRIDES or task[-len(_DEFAULTS) :] != _DEFAULTS
+        terms = _terms(task, headers, *policy) if has_terms else b""
+        value_ms, is_absolute = task.schedule
+        when = value_ms if is_absolute else f"+{value_ms}"
+        args += (task_id, when, task.digest[:DIGEST_BYTES], terms, headers + task.payload)
     return args
 
 
-def _when(schedule: Schedule) -> str | int:
-    return schedule.value_ms if schedule.absolute else f"+{schedule.value_ms}"
-
-
 @lru_cache(maxsize=256)
-def _policy_and_option(overrides: RetryOverrides, of_topic: RetryPolicy) -> tuple[bytes, bytes]:
+def _packed_policy(overrides: RetryOverrides, of_topic: RetryPolicy) -> tuple[bytes, bytes]:
     """Return a task's packed retry policy, and REPEATS_TOPIC or nothing."""
     repeats_topic = overrides.max_attempts == of_topic.max_attempts
     return pack_policy(overrides.over(of_topic)), REPEATS_TOPIC if repeats_topic else b""
 
 
-def _full_task_arguments(task: NewTask, of_topic: RetryPolicy) -> Args:
-    policy, internal = _policy_and_option(task.retry_policy, of_topic)
-    head, content = pack_new_task(task, policy)
+def _terms(task: NewTask, headers: bytes, policy: bytes, internal_option: bytes) -> bytes:
+    """Pack the argument ``terms`` of enqueue.lua."""
+    options = internal_option + task.options
     mode = _CONFLICT_MODES[task.on_conflict]
     expected = "" if task.expected_revision is None else task.expected_revision
-    # A task may have a second digest, which is compared and never stored.
-    digest, old_digest = task.digest[:DIGEST_BYTES], task.digest[DIGEST_BYTES:]
-    options = len(internal + task.options).to_bytes(2, "big") + internal + task.options
-    compares = task.on_conflict in {OnConflict.FAIL, OnConflict.RETURN_EXISTING}
-    last = old_digest if compares else pack_functions(task.expected_functions)
-    extra = head + options + f"{mode} {expected} {task.debounce_limit_ms} ".encode() + last
-    return [pack_id(task.id), _when(task.schedule), digest, extra, content]
+    compares = mode in {"fail", "existing"}
+    last = task.digest[DIGEST_BYTES:] if compares else pack_functions(task.expected_functions)
+    words = f"{mode} {expected} {task.debounce_limit_ms} ".encode()
+    return pack_head(policy, headers) + len(options).to_bytes(2) + options + words + last
 
 
-def leases_of_rows(
-    rows: Iterable[Sequence[Any]],
-    topic: str,
-    policies: bytes,
-    receipt: Receipt,
-    of_topic: tuple[int, bool, int],
-    any_lease: Callable[[Sequence[Any]], Leased | None],
-) -> list[Leased | None]:
-    """Return the leases that the script ``retrieve`` has returned; None where a record cannot be
-    read.
+def leases(
+    rows: Iterable[Sequence[Any]], topic: Topic, policies: bytes, receipt: Receipt
+) -> tuple[list[Leased], list[NackItem]]:
+    """Return the leases in a reply of retrieve.lua, and a dead letter for each unreadable task.
 
     Args:
-        rows: for each task: packed id, payload record, state record, ms at which the lease expires.
-        policies: those of the shard; see records.py.
-        of_topic: the last three fields of Leased.
-        any_lease: reads any of them. The compiled function asks it for those alone that have failed
-            before, were snoozed or have a wide record, and needs the other arguments for the rest.
+        rows: for each task, its packed id, payload record, state record and lease expiry in ms.
+        policies: the shard's table of retry policies; see records.py.
     """
-    del topic, policies, receipt, of_topic
-    return [any_lease(row) for row in rows]
+    name, settings = topic.name, topic.settings
+    max_run_ms, max_attempts = settings.max_run_ms, settings.retry_policy.max_attempts
+    is_limited = bool(settings.max_leased or settings.max_leases_per_second)
+    found, unreadable = [], []
+    for packed_id, record, state, expiry_ms in rows:
+        task_id, token = unpack_id(packed_id), lease_token(state)
+        try:
+            task = unpack_task(
+                name, task_id, record, state, lease_expiry_ms=expiry_ms, policies=policies
+            )
+        except StoreMalformed as error:
+            log.error(  # noqa: TRY400 - damaged data needs no traceback
+                "task %(task)r of topic %(topic)r is dead: %(error)s",
+                {"task": task_id, "topic": name, "error": error},
+            )
+            unreadable.append(NackItem(task_id, token, dead=True, error=error.message))
+        else:
+            found.append(
+                Leased(task, token, expiry_ms, receipt, max_run_ms, is_limited, max_attempts)
+            )
+    return found, unreadable
 
 
-def reply_bytes(leases: Iterable[Leased]) -> tuple[int, int]:
+def reply_bytes(leased: Iterable[Leased]) -> tuple[int, int]:
     """Return the size of leases in a reply, as the scripts count it.
 
     Returns:
-        The bytes of payloads and headers, and those of all else, at most.
+        The size of the payloads and headers, and the maximum size of all other fields.
     """
     contents_bytes = envelopes_bytes = 0
-    for lease in leases:
-        contents_bytes += content_bytes(lease)
-        envelopes_bytes += envelope_bytes(lease)
+    for lease in leased:
+        task = lease.task
+        contents_bytes += task.payload_size_bytes
+        if task.headers:
+            contents_bytes += len(pack_headers(task.headers))
+        texts = task.id + task.last_error + task.snooze_reason
+        envelopes_bytes += ENVELOPE_BYTES + len(texts.encode()) + len(task.options)
     return contents_bytes, envelopes_bytes
 
 
@@ -187,6 +169,4 @@ def result_settled(
     """Return a task's change from the values that ``ack_result`` returns with the status OK."""
     if not _result_of(item):
         return Changed(TaskState.SUCCEEDED, revision)
-    changed = ResultSettled(TaskState.SUCCEEDED, revision)
-    changed.result_status, changed.is_retry = result_status(stored), bool(is_retry)
-    return changed
+    return Changed(TaskState.SUCCEEDED, revision, 0, result_status(stored), bool(is_retry))

@@ -6,14 +6,14 @@ a count is u16, and a name is UTF-8.
 
 from __future__ import annotations
 
+import functools
 import struct
 from collections.abc import Mapping
 
+from ddq.config import LIMITS
 from ddq.task_options import OPTIONS, Kind, Option
 
 Values = Mapping[Option, int | str]
-
-NUMBER_BYTES = {Kind.DURATION: 8, Kind.COUNT: 2}
 
 REPEATS_TOPIC = b"\0\0\0"
 """An internal option, with the tag 0 and no value, that begins the block of a task which stated the
@@ -22,6 +22,7 @@ stated none. The store adds this option after the digest is computed, and no rep
 
 _HEAD = struct.Struct(">BH")
 _BY_TAG = {option.tag: option for option in OPTIONS}
+_NUMBER_BYTES = {option: 8 if option.kind is Kind.DURATION else 2 for option in OPTIONS}
 
 
 def pack_options(values: Values) -> bytes:
@@ -30,16 +31,17 @@ def pack_options(values: Values) -> bytes:
     for option in OPTIONS:
         if (value := values.get(option)) is not None:
             packed = (
-                value.encode()
-                if isinstance(value, str)
-                else value.to_bytes(NUMBER_BYTES[option.kind])
+                value.encode() if isinstance(value, str) else value.to_bytes(_NUMBER_BYTES[option])
             )
             block += _HEAD.pack(option.tag, len(packed)) + packed
     return block
 
 
+@functools.lru_cache(maxsize=LIMITS.retrieve_max_tasks)
 def unpack_options(block: bytes) -> Values:
     """Unpack the options that this version knows.
+
+    Cached, because a lease's block is read twice: to find damage, and to build the reply.
 
     Raises:
         ValueError, struct.error: the block is damaged.
@@ -60,6 +62,6 @@ def _unpack_value(option: Option, packed: bytes) -> int | str:
     if option.kind is Kind.NAME:
         return packed.decode()
     value = int.from_bytes(packed)
-    if len(packed) != NUMBER_BYTES[option.kind] or value > option.maximum:
+    if len(packed) != _NUMBER_BYTES[option] or value > option.maximum:
         raise ValueError(f"the stored task option {option.name} is out of range")
     return value

@@ -41,6 +41,7 @@ import json
 import struct
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, fields
+from typing import NamedTuple
 
 from ddq.config import LIMITS
 from ddq.errors import StoreMalformed
@@ -49,9 +50,7 @@ from ddq.task import (
     NO_OVERRIDES,
     STATES,
     DropCause,
-    DroppedTask,
     Durability,
-    NewTask,
     ResultStatus,
     RetryPolicy,
     Task,
@@ -66,16 +65,19 @@ FORMAT = 5
 DIGEST_BYTES = 16
 
 _POLICY = struct.Struct(">IQQII")
-_WIDE_HEAD = struct.Struct(f">BQQQ{_POLICY.size}s16sI")
+_WIDE_HEAD = struct.Struct(f">BQQQ{_POLICY.size}s16s")
 _WITH_OPTIONS = 2
-_OPTIONS_HEAD = struct.Struct(f">BQQQ{_POLICY.size}s16sQQH")
+_OPTIONS_HEAD = struct.Struct(">QQH")
+"""Follows the wide head in a record with options."""
+_COMPACT_HEAD = struct.Struct(">BBI5xBBI16x")
+"""Skips the incarnation and the digest. struct has no u40, so each is read as a u8 and a u32."""
 _COMPACT, _HAS_HEADERS, _OWN_POLICY = 128, 64, 63
-_COMPACT_HEAD_BYTES = 33
 _LOW_BITS = 40
 _LENGTH = struct.Struct(">Q")
 _HEADERS_LENGTH = struct.Struct(">I")
 _CONTENT_HEAD = struct.Struct(">16sI")
-_STATE_HEAD = struct.Struct(">BBQQIIIQQB")
+_STATE_HEAD = struct.Struct(">BBQQIIIQQBB")
+"""Ends with the length of the token."""
 _UNCOUNTED_VERDICTS = (4, 5)
 """RELEASED and SNOOZED of prelude/control.lua, which give the attempt back."""
 _FOLLOWED = 6
@@ -90,13 +92,10 @@ _RESULT_STATUSES = {_KEPT: ResultStatus.KEPT, _DROPPED: ResultStatus.DROPPED}
 
 def pack_headers(headers: Mapping[str, str]) -> bytes:
     """Pack headers; equal mappings give equal bytes."""
-    if not headers:
-        return b""
-    pairs = sorted((key.encode(), value.encode()) for key, value in headers.items())
-    return b"".join(
-        struct.pack(f">H{len(key)}sH{len(value)}s", len(key), key, len(value), value)
-        for key, value in pairs
-    )
+    packed = b""
+    for key, value in sorted([(key.encode(), value.encode()) for key, value in headers.items()]):
+        packed += len(key).to_bytes(2) + key + len(value).to_bytes(2) + value
+    return packed
 
 
 def unpack_headers(data: bytes) -> dict[str, str]:
@@ -112,19 +111,9 @@ def unpack_headers(data: bytes) -> dict[str, str]:
     return headers
 
 
-def pack_new_task(task: NewTask, policy: bytes) -> tuple[bytes, bytes]:
-    """Return the head and the content of a task's payload record.
-
-    Args:
-        policy: from pack_policy.
-    """
-    headers = pack_headers(task.headers)
-    return policy + pack_headers_length(len(headers)), headers + task.payload
-
-
-def pack_headers_length(size_bytes: int) -> bytes:
-    """Pack the size of the packed headers, as it stands behind the retry policy."""
-    return _HEADERS_LENGTH.pack(size_bytes)
+def pack_head(policy: bytes, headers: bytes) -> bytes:
+    """Join a packed retry policy and the length of packed headers, as the scripts take them."""
+    return policy + _HEADERS_LENGTH.pack(len(headers))
 
 
 def pack_policy(policy: RetryPolicy) -> bytes:
@@ -145,7 +134,7 @@ def pack_topic_policy(topic_policy: RetryPolicy) -> bytes:
 
 def pack_content(digest: bytes, headers: Mapping[str, str], payload: bytes) -> bytes:
     """Pack the digest, headers and payload of a task's next run."""
-    packed = pack_headers(headers) if headers else b""
+    packed = pack_headers(headers)
     return _CONTENT_HEAD.pack(digest, len(packed)) + packed + payload
 
 
@@ -155,14 +144,12 @@ def pack_functions(names: Iterable[str]) -> bytes:
     return b"".join([len(part).to_bytes() + part for part in parts])
 
 
-def digest_part(part: bytes) -> bytes:
-    """Return a part of what content_digest is over, preceded by its length."""
-    return _LENGTH.pack(len(part)) + part
-
-
 def content_digest(*parts: bytes) -> bytes:
-    """Return the first DIGEST_BYTES of the SHA-256 of the parts."""
-    return hashlib.sha256(b"".join(map(digest_part, parts))).digest()[:DIGEST_BYTES]
+    """Return the first DIGEST_BYTES of the SHA-256 of the parts, each preceded by its length."""
+    framed: list[bytes] = []
+    for part in parts:
+        framed += (_LENGTH.pack(len(part)), part)
+    return hashlib.sha256(b"".join(framed)).digest()[:DIGEST_BYTES]
 
 
 @functools.lru_cache(maxsize=256)
@@ -174,15 +161,10 @@ def unpack_policy(packed: bytes) -> RetryPolicy:
     )
 
 
-def _lease_token(state: bytes) -> bytes:
-    length = state[_STATE_HEAD.size]
-    return state[_STATE_HEAD.size + 1 : _STATE_HEAD.size + 1 + length]
-
-
 def lease_token(state: bytes) -> bytes:
     """Return the lease token in a state record; empty when the task is not leased."""
     try:
-        return _lease_token(state)
+        return state[_STATE_HEAD.size : _STATE_HEAD.size + state[_STATE_HEAD.size - 1]]
     except IndexError as error:
         raise StoreMalformed(
             "a task's state record in the store is too short to be read"
@@ -191,21 +173,13 @@ def lease_token(state: bytes) -> bytes:
 
 def last_attempt(state: bytes) -> tuple[int, bool]:
     """Return the number of a task's latest lease, and whether a worker has settled that lease."""
-    _, _, _, _, _, attempt, _, _, _, verdict = _STATE_HEAD.unpack_from(state)
+    _, _, _, _, _, attempt, _, _, _, verdict, _ = _STATE_HEAD.unpack_from(state)
     return attempt + (verdict in _UNCOUNTED_VERDICTS), verdict not in {0, _FOLLOWED}
 
 
 def has_successor(state: bytes) -> bool:
     """Return whether a state record is that of a leased task with a successor."""
-    return len(state) >= _STATE_HEAD.size and state[_STATE_HEAD.size - 1] == _FOLLOWED
-
-
-def _is_marked(state: bytes) -> bool:
-    """Return whether the state record of a held task has the mark of a cancel."""
-    at = _STATE_HEAD.size
-    for _ in range(3):
-        at += 1 + state[at]
-    return state[at] > 0
+    return len(state) >= _STATE_HEAD.size and state[_STATE_HEAD.size - 2] == _FOLLOWED
 
 
 def pack_result(
@@ -237,65 +211,74 @@ def result_status(packed: bytes) -> ResultStatus:
 
 def with_result(task: Task, state: bytes, *, full: bool) -> Task:
     """Add the status of a task's result from its state record, and with ``full`` the value."""
-    packed = _state_tail(state)[3] if task.state is TaskState.SUCCEEDED else b""
+    packed = _state_tail(state).reason_or_result if task.state is TaskState.SUCCEEDED else b""
     if not packed:
         return task
     value = packed[1:] if full and packed.startswith(_KEPT) else None
-    task = task._replace(result_status=result_status(packed), result=value)
-    if packed[:-1] == _DROPPED:
-        task = DroppedTask(*task)
-        task.drop_cause = drop_cause_of(packed[1])
-    return task
+    cause = drop_cause_of(packed[1]) if packed[:-1] == _DROPPED else None
+    return task._replace(result_status=result_status(packed), result=value, drop_cause=cause)
 
 
-def _state_tail(state: bytes) -> tuple[str, int, int, bytes]:
-    """Return the last error, the snoozes, the deadline in ms, and the snooze reason or result."""
-    at = _STATE_HEAD.size
-    for _ in range(4):
-        at += 1 + state[at]
-    (length,) = struct.unpack_from(">H", state, at)
+class _StateTail(NamedTuple):
+    """The fields of a state record that follow the lease token."""
+
+    is_marked: bool
+    last_error: str
+    snoozes: int
+    deadline_ms: int
+    reason_or_result: bytes
+
+
+def _state_tail(state: bytes) -> _StateTail:
+    return _unpack_tail(state[_STATE_HEAD.size + state[_STATE_HEAD.size - 1] :])
+
+
+@functools.lru_cache(maxsize=8)
+def _unpack_tail(tail: bytes) -> _StateTail:
+    """Decode the end of a state record; cached, since most tasks of a batch have the same."""
+    at = 1 + tail[0]  # skips the settled token
+    at += 1 + tail[at]  # skips the digest
+    is_marked = tail[at] > 0
+    at += 1 + tail[at]
+    (length,) = struct.unpack_from(">H", tail, at)
     end = at + 2 + length
-    last_error = state[at + 2 : end].decode(errors="replace")
-    snoozes = int.from_bytes(state[end : end + 4], "big") if len(state) >= end + 4 else 0
-    if len(state) < end + 12:
-        return last_error, snoozes, 0, b""
-    deadline_ms = int.from_bytes(state[end + 4 : end + 12], "big")
-    return last_error, snoozes, deadline_ms, state[end + 12 :]
+    last_error = tail[at + 2 : end].decode(errors="replace")
+    snoozes = int.from_bytes(tail[end : end + 4]) if len(tail) >= end + 4 else 0
+    deadline_ms = int.from_bytes(tail[end + 4 : end + 12]) if len(tail) >= end + 12 else 0
+    return _StateTail(is_marked, last_error, snoozes, deadline_ms, tail[end + 12 :])
 
 
-def _options(record: bytes) -> bytes:
-    """Return the options block of a payload record; empty if it has none."""
-    if record[0] != _WITH_OPTIONS:
-        return b""
-    length = _OPTIONS_HEAD.unpack_from(record)[-1]
-    return record[_OPTIONS_HEAD.size : _OPTIONS_HEAD.size + length]
+def _payload_head(record: bytes, policies: bytes = b"") -> tuple[int, int, bytes, bytes, int, int]:
+    """Decode the head of a payload record in any of its forms.
 
-
-def _unpack_payload_head(record: bytes, policies: bytes) -> tuple[int, bytes, int, int]:
-    """Return when the task was enqueued, its policy, and where its headers begin and end."""
-    first = record[0]
+    Returns:
+        The enqueue time and the first due time in ms, the packed retry policy, the packed options,
+        and the offsets of the headers and of the payload.
+    """
+    first, options, headers_bytes = record[0], b"", 0
     if first < _COMPACT:
-        _, _, created_ms, _, policy, _, size = _WIDE_HEAD.unpack_from(record)
+        _, _, created_ms, due_ms, policy, _ = _WIDE_HEAD.unpack_from(record)
         at = _WIDE_HEAD.size
         if first == _WITH_OPTIONS:
-            at = _OPTIONS_HEAD.size + len(_options(record)) + _HEADERS_LENGTH.size
-            (size,) = _HEADERS_LENGTH.unpack_from(record, at - _HEADERS_LENGTH.size)
-        if len(record) < at + size:
-            raise ValueError("it is too short")
-        return created_ms, policy, at, at + size
-    at, size, number = _COMPACT_HEAD_BYTES, 0, first % _HAS_HEADERS
-    if number == _OWN_POLICY:
-        policy = record[at : at + _POLICY.size]
-        at += _POLICY.size
+            _, _, length = _OPTIONS_HEAD.unpack_from(record, at)
+            at += _OPTIONS_HEAD.size + length
+            options = record[at - length : at]
     else:
-        policy = policies[number * _POLICY.size : (number + 1) * _POLICY.size]
-    if first >= _COMPACT + _HAS_HEADERS:
-        (size,) = _HEADERS_LENGTH.unpack_from(record, at)
+        _, created_u8, created_u32, high, wait_u8, wait_u32 = _COMPACT_HEAD.unpack_from(record)
+        created_ms = high >> 4 << _LOW_BITS | created_u8 << 32 | created_u32
+        due_ms = created_ms + (wait_u8 << 32 | wait_u32)
+        at, number = _COMPACT_HEAD.size, first % _HAS_HEADERS
+        if number == _OWN_POLICY:
+            policy = record[at : at + _POLICY.size]
+            at += _POLICY.size
+        else:
+            policy = policies[number * _POLICY.size : (number + 1) * _POLICY.size]
+    if first < _COMPACT or first & _HAS_HEADERS:
+        (headers_bytes,) = _HEADERS_LENGTH.unpack_from(record, at)
         at += _HEADERS_LENGTH.size
-    if len(record) < at + size:
+    if len(record) < at + headers_bytes:
         raise ValueError("it is too short")
-    created_ms = int.from_bytes(record[1:6], "big") | record[11] >> 4 << _LOW_BITS
-    return created_ms, policy, at, at + size
+    return created_ms, due_ms, policy, options, at, at + headers_bytes
 
 
 def unpack_task(
@@ -320,64 +303,51 @@ def unpack_task(
         StoreMalformed: a record is shorter than it says, or of another format.
     """
     try:
-        (_, state, revision, incarnation, promotion, attempt, run, due_ms, updated_ms, _) = (
-            _STATE_HEAD.unpack_from(state_record)
-        )
-        known_state = STATES[state]
-        last_error, snoozes, deadline_ms, snooze_reason = _state_tail(state_record)
+        (
+            _,
+            number,
+            revision,
+            incarnation,
+            promotion,
+            attempt,
+            run,
+            due_ms,
+            updated_ms,
+            verdict,
+            _,
+        ) = _STATE_HEAD.unpack_from(state_record)
+        state = STATES[number]
+        is_marked, last_error, snoozes, deadline_ms, snooze_reason = _state_tail(state_record)
         if not payload_record:
             return Task(
-                topic,
-                task_id,
-                known_state,
-                revision,
-                incarnation,
-                promotion,
-                attempt,
-                run,
-                due_ms,
-                updated_ms,
-                last_error,
-                snoozes,
-            )
-        created_ms, packed_policy, headers_at, head = _unpack_payload_head(payload_record, policies)
+                topic, task_id, state, revision, incarnation, promotion, attempt, run, due_ms,
+                updated_ms, last_error, snoozes,
+            )  # fmt: skip
+        created_ms, first_ms, packed_policy, options, headers_at, payload_at = _payload_head(
+            payload_record, policies
+        )
         policy = unpack_policy(packed_policy)
-        headers = unpack_headers(payload_record[headers_at:head]) if head > headers_at else {}
-        if options := _options(payload_record):
+        has_headers = payload_at > headers_at
+        headers = unpack_headers(payload_record[headers_at:payload_at]) if has_headers else {}
+        if options:
             # A damaged block must fail this task here, and not later the whole reply.
             unpack_options(options)
     except (struct.error, LookupError, ValueError) as error:
         raise StoreMalformed(
             f"the record of task {task_id!r} in topic {topic!r} cannot be read: {error}"
         ) from error
-    first_ms = first_due_ms(payload_record) or 0
-    whole = record_size_bytes is None or record_size_bytes == len(payload_record)
+    size_bytes = len(payload_record) if record_size_bytes is None else record_size_bytes
+    payload = payload_record[payload_at:] if size_bytes == len(payload_record) else None
+    # By position, because keyword arguments would take longer than all of the decoding.
     return Task(
-        topic=topic,
-        id=task_id,
-        state=known_state,
-        revision=revision,
-        incarnation=incarnation,
-        promotion=promotion,
-        attempt=attempt,
-        run=run,
-        due_ms=due_ms,
-        updated_ms=updated_ms,
-        last_error=last_error,
-        snoozes=snoozes,
-        created_ms=created_ms,
-        lease_expiry_ms=lease_expiry_ms,
-        headers=headers,
-        retry_policy=policy,
-        payload=payload_record[head:] if whole else None,
-        payload_size_bytes=(len(payload_record) if whole else record_size_bytes or 0) - head,
-        options=options,
-        deadline_ms=deadline_ms,
-        snooze_reason=snooze_reason.decode(errors="replace"),
-        has_successor=has_successor(state_record),
-        cancel_requested=_is_marked(state_record),
-        first_due_ms=0 if first_ms == due_ms else first_ms,
-    )
+        topic, task_id, state, revision, incarnation, promotion, attempt, run, due_ms, updated_ms,
+        last_error, snoozes, created_ms, lease_expiry_ms, headers, policy,
+        payload, size_bytes - payload_at, options, deadline_ms,
+        snooze_reason.decode(errors="replace") if snooze_reason else "",
+        verdict == _FOLLOWED,  # has_successor
+        is_marked,  # cancel_requested
+        0 if first_ms == due_ms else first_ms,
+    )  # fmt: skip
 
 
 UID_BYTES = 16
@@ -436,13 +406,11 @@ def printable(name: bytes) -> str:
 
 
 def first_due_ms(payload_record: bytes) -> int | None:
-    """Return the due time that a task was enqueued with; None if the record is too short."""
-    if len(payload_record) < _COMPACT_HEAD_BYTES:
+    """Return the due time that a task was enqueued with; None if the record cannot be read."""
+    try:
+        return _payload_head(payload_record)[1]
+    except (struct.error, LookupError, ValueError):
         return None
-    if payload_record[0] < _COMPACT:
-        return int.from_bytes(payload_record[17:25], "big")
-    enqueued_ms = int.from_bytes(payload_record[1:6], "big") | payload_record[11] >> 4 << _LOW_BITS
-    return enqueued_ms + int.from_bytes(payload_record[12:17], "big")
 
 
 def counted_bytes(payload_record: bytes, bytes_from: int) -> int:
@@ -452,7 +420,7 @@ def counted_bytes(payload_record: bytes, bytes_from: int) -> int:
         bytes_from: the shard's sequence when max_bytes was turned on; only later tasks count.
     """
     try:
-        _, _, headers_at, _ = _unpack_payload_head(payload_record, b"")
+        *_, headers_at, _ = _payload_head(payload_record)
     except (struct.error, LookupError, ValueError):
         return 0
     if payload_record[0] < _COMPACT:
@@ -466,7 +434,7 @@ def counted_bytes(payload_record: bytes, bytes_from: int) -> int:
 def state_and_times(state_record: bytes) -> tuple[TaskState, int, int] | None:
     """Return a task's state, due time and last change in ms; None if the record cannot be read."""
     try:
-        _, state, *_, due_ms, updated_ms, _ = _STATE_HEAD.unpack_from(state_record)
+        _, state, *_, due_ms, updated_ms, _, _ = _STATE_HEAD.unpack_from(state_record)
         return STATES[state], due_ms, updated_ms
     except (struct.error, LookupError):
         return None
@@ -475,11 +443,11 @@ def state_and_times(state_record: bytes) -> tuple[TaskState, int, int] | None:
 def options_and_deadline(payload_record: bytes, state_record: bytes | None) -> tuple[Values, int]:
     """Return a held task's options and its deadline in ms or 0; none if they cannot be read."""
     try:
-        options = unpack_options(_options(payload_record))
+        options = unpack_options(_payload_head(payload_record)[3])
         if not options:
             return {}, 0
         if state_record is None:
-            return options, _OPTIONS_HEAD.unpack_from(payload_record)[-2]
-        return options, _state_tail(state_record)[2]
+            return options, _OPTIONS_HEAD.unpack_from(payload_record, _WIDE_HEAD.size)[1]
+        return options, _state_tail(state_record).deadline_ms
     except (struct.error, LookupError, ValueError):
         return {}, 0

@@ -9,15 +9,13 @@ from typing import NamedTuple
 
 from ddq.config import KIB
 from ddq.store.schema.options import REPEATS_TOPIC
-from ddq.store.schema.records import pack_headers
 from ddq.task import DropCause, Receipt, ResultStatus, Schedule, Task, TaskState, Topic
 
-# What a reply carries of a task beside payload, headers, id and state record, at most: its topic,
-# times, retry policy, receipt.
 ENVELOPE_BYTES = 512
-# With retrieve_max_bytes it stays below 4 MiB, which is what clients take by default. A reply that
-# is rejected there has cost all its tasks an attempt.
+"""The maximum size of a lease's fixed fields in a reply: topic, times, retry policy and receipt."""
 ENVELOPES_MAX_BYTES = 960 * KIB
+"""Together with retrieve_max_bytes, this keeps a reply below gRPC's default limit of 4 MiB. A reply
+that a client rejects would cost all of its tasks an attempt."""
 
 
 class Enqueued(NamedTuple):
@@ -165,26 +163,18 @@ class CancelItem:
 
 
 class Changed(NamedTuple):
-    """A task after a transition; ``at_ms`` is its due time or lease expiry, 0 where neither."""
+    """A task after a transition.
+
+    Attributes:
+        at_ms: its due time or lease expiry; 0 if it has neither.
+        result_status: None unless the request was an ack that carried a result.
+        is_retry: an earlier ack finished the task, and decided its result.
+    """
 
     state: TaskState
     revision: int
     at_ms: int = 0
-
-    @property
-    def result_status(self) -> ResultStatus | None:
-        """Return the status of the task's result; None unless the request carried a result."""
-        return None
-
-
-class ResultSettled(Changed):
-    """A task after an ack that carried a result.
-
-    Attributes:
-        is_retry: an earlier ack finished the task, and decided its result.
-    """
-
-    result_status: ResultStatus = ResultStatus.NONE
+    result_status: ResultStatus | None = None
     is_retry: bool = False
 
 
@@ -216,18 +206,6 @@ class Cursor:
     score: str = ""
     id: bytes = b""
     order: Order = Order.BY_SHARD
-
-
-def content_bytes(lease: Leased) -> int:
-    """Return the size of a lease's payload and headers, as the scripts count it."""
-    return lease.task.payload_size_bytes + len(pack_headers(lease.task.headers))
-
-
-def envelope_bytes(lease: Leased) -> int:
-    """Return the maximum size of a lease in a reply, without payload and headers."""
-    task = lease.task
-    texts = task.id + task.last_error + task.snooze_reason
-    return ENVELOPE_BYTES + len(texts.encode()) + len(task.options)
 
 
 class Retrieved(NamedTuple):
