@@ -24,13 +24,8 @@ if sys.argv[1:2] != ["work"]:
 import typer
 
 from ddq.cli.app import parser
-from ddq.cli.common.exits import (
-    CommandError,
-    ExitCode,
-    close_stdout,
-    complain,
-    flush_or_discard_stdout,
-)
+from ddq.cli.common.exits import CommandError, close_stdout, complain, flush_or_discard_stdout
+from ddq.exit_codes import ExitCode
 
 if TYPE_CHECKING:
     from ddq.cli.work.child import ParentLink

@@ -10,8 +10,9 @@ from typing import Annotated
 
 import typer
 
-from ddq.cli.common.exits import CommandError, ExitCode, UsageError, reject_on_windows
+from ddq.cli.common.exits import CommandError, UsageError, reject_on_windows
 from ddq.cli.running import Format, LogFormat
+from ddq.exit_codes import ExitCode
 from ddq.telemetry import logs
 
 _PORT_MAX = 65_535

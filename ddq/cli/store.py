@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import typer
 
-from ddq.cli.common.exits import CommandError, ExitCode, exit_code, guarded, sure
+from ddq.cli.common.exits import CommandError, exit_code, guarded, sure
 from ddq.cli.common.options import Json, Yes
 from ddq.cli.common.output import emit, say, table
 from ddq.cli.common.progress import shard_progress
@@ -16,9 +16,9 @@ from ddq.cli.common.settings_flags import configured
 from ddq.cli.running import StoreLocation
 from ddq.cli.store_backup import backup, clear_restore, restore
 from ddq.cli.store_check import check
-from ddq.cli.store_connect import opened_store
-from ddq.cli.store_topics import Topics, find_topics
+from ddq.cli.store_connect import Topics, find_topics, opened_store
 from ddq.config import Settings
+from ddq.exit_codes import ExitCode
 
 if TYPE_CHECKING:
     from ddq.store.pipeline.runner import Call

@@ -9,17 +9,17 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from ddq.cli.common.exits import CommandError, ExitCode, UsageError, complain, guarded, sure
+from ddq.cli.common.exits import CommandError, UsageError, complain, guarded, sure
 from ddq.cli.common.interrupt import interruptible
 from ddq.cli.common.options import Json, Yes
 from ddq.cli.common.output import emit, say, tasks_text
 from ddq.cli.common.progress import shard_progress
 from ddq.cli.common.settings_flags import configured
 from ddq.cli.running import StoreLocation
-from ddq.cli.store_connect import opened_store
-from ddq.cli.store_topics import Topics, find_topics
+from ddq.cli.store_connect import Topics, find_topics, opened_store
 from ddq.config import LIMITS, Settings
 from ddq.errors import NotEnoughReplicas
+from ddq.exit_codes import ExitCode
 from ddq.paths import expand_path
 
 if TYPE_CHECKING:

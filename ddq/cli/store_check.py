@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import typer
 
-from ddq.cli.common.exits import ExitCode, guarded
+from ddq.cli.common.exits import guarded
 from ddq.cli.common.options import Json
 from ddq.cli.common.output import emit, say
 from ddq.cli.common.settings_flags import configured
 from ddq.cli.running import StoreLocation
 from ddq.cli.store_connect import opened_store
 from ddq.config import MS_PER_SECOND, Settings
+from ddq.exit_codes import ExitCode
 
 
 @configured

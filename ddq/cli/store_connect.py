@@ -1,4 +1,4 @@
-"""How a `ddq store` command connects to the store."""
+"""How a `ddq store` command connects to the store, and finds its topics."""
 
 from __future__ import annotations
 
@@ -7,15 +7,26 @@ import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
 
-from ddq.cli.common.exits import CommandError, ExitCode, complain, reject_on_windows
+import typer
+
+from ddq.cli.common.exits import CommandError, complain, reject_on_windows
 from ddq.config import Settings, StartupError
 from ddq.errors import StoreUnreachable
+from ddq.exit_codes import ExitCode
 
 if TYPE_CHECKING:
     from ddq.store.pipeline.runner import Call
     from ddq.store.runtime.open import Store
+    from ddq.task import Topic
+
+Topics = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--topic", "-t", help="Limit the command to this topic. Repeatable. Default: all topics."
+    ),
+]
 
 
 @asynccontextmanager
@@ -76,3 +87,30 @@ async def _wait_for_silent_nodes(store: Store, name: str, deadline_s: float) -> 
                 f"warning: the store at {name} has not answered yet; to wait longer than "
                 f"{store.settings.store_timeout_ms} ms, raise --store-timeout-ms"
             )
+
+
+async def find_topics(
+    store: Store, names: list[str] | None, *, skip_unreadable: bool = True
+) -> tuple[list[Topic], list[str]]:
+    """Return the named topics, or all, and the names that do not exist.
+
+    Args:
+        skip_unreadable: whether an unreadable record among all topics is only a warning.
+
+    Raises:
+        StoreMalformed: a topic's record cannot be read.
+    """
+    from ddq.store.runtime.all_shards import operator_call  # noqa: PLC0415 - loaded when used
+
+    if not names:
+        topics, unreadable = await store.directory.load_all(lambda: operator_call(store))
+        for error in unreadable:
+            if not skip_unreadable:
+                raise error
+            complain(f"warning: skipping an unreadable topic: {error}")
+        return topics, []
+    found = {name: await store.topics.load(name, operator_call(store)) for name in names}
+    return (
+        [topic for topic in found.values() if topic is not None],
+        [name for name, topic in found.items() if topic is None],
+    )

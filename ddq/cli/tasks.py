@@ -12,7 +12,7 @@ import typer
 
 from ddq.cli.common.connect import Connect, Result, on_server
 from ddq.cli.common.durations import attempts_text
-from ddq.cli.common.exits import CommandError, ExitCode, UsageError, complain, exit_code
+from ddq.cli.common.exits import CommandError, UsageError, complain, exit_code
 from ddq.cli.common.options import At, Delay, Json, Utf8, span_option
 from ddq.cli.common.output import (
     emit,
@@ -36,6 +36,7 @@ from ddq.client.rpc.outcome import after_steps
 from ddq.diagnosis.cancels import cancel_ids, cancel_key
 from ddq.diagnosis.summaries import summarize
 from ddq.errors import NoResult
+from ddq.exit_codes import ExitCode
 from ddq.task_options import OPTION_NAMES
 
 Topic = Annotated[str, typer.Argument(help="Name of the topic.", show_default=False)]

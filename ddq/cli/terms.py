@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from ddq.cli.common import output
-from ddq.cli.common.exits import CommandError, ExitCode, UsageError, guarded
+from ddq.cli.common.exits import CommandError, UsageError, guarded
 from ddq.cli.common.settings_flags import configured
 from ddq.cli.node import (
     GuardPasswordOption,
@@ -25,6 +25,7 @@ from ddq.cli.node import (
     parse_peers,
 )
 from ddq.cli.node_access import NodeConfigOption, reach, sentinels_of
+from ddq.exit_codes import ExitCode
 
 if TYPE_CHECKING:
     from ddq.node.terms.membership import Group

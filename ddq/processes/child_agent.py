@@ -16,8 +16,8 @@ from typing import Any
 
 from prometheus_client import CollectorRegistry
 
+from ddq.processes.child_handle import LINE_MAX_BYTES
 from ddq.processes.metrics import snapshot
-from ddq.processes.protocol import LINE_MAX_BYTES
 from ddq.telemetry.health import Reporting
 
 

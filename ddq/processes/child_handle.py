@@ -11,16 +11,39 @@ import signal
 import socket
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from ddq.child import launched, send_signal
-from ddq.processes.protocol import LINE_MAX_BYTES, Family, Snapshot
 
 log = logging.getLogger(__name__)
 
 LAST_LINES_S = 1.0
 """How long a connection is read after the exit. A fork of the process may keep it open."""
+
+LINE_MAX_BYTES = 64 * 1024 * 1024
+
+Sample = tuple[str, Mapping[str, str], float]
+
+
+@dataclass(frozen=True, slots=True)
+class Family:
+    """A metric and its samples.
+
+    Attributes:
+        kind: counter, gauge or histogram.
+        samples: name, labels and value of each.
+    """
+
+    name: str
+    kind: str
+    doc: str
+    samples: Sequence[Sample]
+
+
+Snapshot = Sequence[Family]
+"""The metrics of one process at one moment."""
 
 
 class Child:

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from prometheus_client import CollectorRegistry
 from prometheus_client.metrics_core import Metric
 
-from ddq.processes.protocol import Family, Snapshot
+from ddq.processes.child_handle import Family, Snapshot
 from ddq.telemetry.metrics import SEVERAL
 
 

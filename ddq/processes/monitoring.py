@@ -8,11 +8,9 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
-from ddq.processes.child_handle import Child
+from ddq.processes.child_handle import Child, Snapshot
 from ddq.processes.metrics import merge, metrics_of, snapshot, without_gauges
-from ddq.processes.policy import Policy
-from ddq.processes.protocol import Snapshot
-from ddq.processes.supervisor import ProcessSupervisor, Supervised
+from ddq.processes.supervisor import Policy, ProcessSupervisor, Supervised
 from ddq.telemetry.health import STOPPING, Readiness
 from ddq.telemetry.metrics import ParentMetrics
 

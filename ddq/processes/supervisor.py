@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import enum
 import logging
 import signal
 import weakref
@@ -12,7 +13,6 @@ from typing import Any
 
 from ddq.child import reap_orphans
 from ddq.processes.child_handle import Child
-from ddq.processes.policy import Exit, Policy
 
 log = logging.getLogger(__name__)
 
@@ -22,6 +22,43 @@ STABLE_S = 10.0
 """A process that worked for so long is replaced without the delay of those before it."""
 HURRY_S = 5.0
 """From the second signal to SIGKILL."""
+
+
+class Exit(enum.Enum):
+    """What the exit of a process means."""
+
+    CRASHED = enum.auto()
+    """The process is replaced after a delay, which grows with each crash."""
+    RETIRED = enum.auto()
+    """The process is replaced at once."""
+    FINISHED = enum.auto()
+    """The process is not replaced. The supervisor stops when all processes have finished."""
+    FATAL = enum.auto()
+    """A replacement would fail too, so the supervisor stops."""
+
+
+class Policy:
+    """The policy for servers: all processes are alike, and none exits unless it is asked to."""
+
+    def options(self, number: int, shared: bytes) -> bytes:  # noqa: ARG002 - for subclasses
+        """Return the standard input of a process that is about to start."""
+        return shared
+
+    def started(self, child: Child) -> None:
+        """Note a new process, before any of its messages is read."""
+
+    def stop(self, child: Child) -> None:
+        """Ask a process to stop gracefully."""
+        child.signal(signal.SIGTERM)
+
+    def hurry(self, child: Child) -> None:
+        """Ask a stopping process to stop at once."""
+        # Not SIGTERM again: two equal signals may arrive as one.
+        child.signal(signal.SIGINT)
+
+    def exited(self, child: Child) -> Exit:  # noqa: ARG002 - for subclasses
+        """Classify an exit. This is called once for each process, also during a stop."""
+        return Exit.CRASHED
 
 
 class ChildFailedError(Exception):

@@ -211,7 +211,7 @@ app.on_start({hook})
 )
 def test_the_second_signal_stops_a_worker_whose_hook_blocks(module, ddq_address, hook, limit_s):
     module.write_text(BLOCKING.format(hook=hook))
-    limit = f"import ddq.cli.work.parent; ddq.cli.work.parent.EXIT_MAX_S = {limit_s}"
+    limit = f"import ddq.cli.work.supervising; ddq.cli.work.supervising.EXIT_MAX_S = {limit_s}"
     command = [sys.executable, "-c", f"{limit}; import sys; sys.exit(ddq.cli.main())"]
     command += ["work", "my_tasks:app", "--address", ddq_address]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as worker:

@@ -17,7 +17,7 @@ from ddq.cli import main
 from ddq.cli.work.child import Assignment, dump_signal
 from ddq.cli.work.parent import WorkerPolicy
 from ddq.client import TaskState
-from ddq.processes.policy import Exit
+from ddq.processes.supervisor import Exit
 from tests.app.work_command import command, is_running, until
 
 __all__ = ["command"]

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ddq.app import App
-from ddq.cli.work.memory import resident_bytes
+from ddq.cli.work.child import resident_bytes
 from ddq.client import NewTask, RetryPolicy, SyncClient
 from ddq.config import MIB
 from ddq.testing.embedded import running_server

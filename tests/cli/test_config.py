@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from ddq.cli.app import parser
-from ddq.cli.common.exits import ExitCode
 from ddq.config import ProcessSettings, Settings, setting_specs, variable
+from ddq.exit_codes import ExitCode
 from tests.cli.conftest import Cli
 from tests.cli.test_usage import PROCESSES, options  # noqa: F401 - a fixture
 

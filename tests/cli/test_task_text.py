@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 
 import ddq.app
-from ddq.cli.work.command_log import CommandLog
+from ddq.cli.work.exec_handler import CommandLog
 from ddq.client import SyncClient
 from tests.cli.conftest import TIMEOUT_S, spawn
 

@@ -14,7 +14,7 @@ from google.protobuf.message import Message
 
 from chaos.eventually import eventually
 from ddq import errors
-from ddq.cli.work.memory import resident_bytes
+from ddq.cli.work.child import resident_bytes
 from ddq.client import Access, Client
 from ddq.client.rpc.status import AttemptFailedError, transport_failure
 from ddq.client.rpc.stream import BUSY_S, IDLE_S, CallStream

@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from ddq.cli.common.exits import ExitCode
+from ddq.exit_codes import ExitCode
 from tests.cli.conftest import serving
 from tests.install.conftest import CLAIMED, UV, install, run
 from tools.repo import ROOT

@@ -7,16 +7,17 @@ import contextlib
 import faulthandler
 import json
 import logging
+import mmap
 import os
 import signal
 import socket
+import sys
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
 
 from ddq.cli.work.adoption import Adoption, with_absolute_paths
-from ddq.cli.work.memory import resident_bytes
 from ddq.cli.work.task_board import TaskBoard
 from ddq.client import Access
 from ddq.config import MIB
@@ -67,7 +68,7 @@ def dump_signal() -> signal.Signals:
 
 
 class ParentLink(Observer):
-    """A child's connection to its parent. ddq/cli/work/parent.py reads the reports.
+    """A child's connection to its parent. parent.py reads the reports.
 
     The parent requests a stop by closing its side. A signal would count as the second signal under
     systemd, which sends SIGTERM to all processes of a service.
@@ -240,14 +241,16 @@ class ParentLink(Observer):
             self._connection.sendall(json.dumps(document).encode() + b"\n")
 
 
-@contextlib.contextmanager
-def locked_stdout() -> Iterator[None]:
-    """Keep the other children from printing, since a pipe may interleave long lines."""
-    with contextlib.ExitStack() as stack:
-        import fcntl  # noqa: PLC0415 - missing on Windows
+def resident_bytes() -> int:
+    """Return the resident memory of this process, or its peak on a system without /proc."""
+    try:
+        descriptor = os.open("/proc/self/statm", os.O_RDONLY)
+    except OSError:
+        import resource  # noqa: PLC0415 - missing on Windows
 
-        # Not every system can lock a pipe or a terminal.
-        with contextlib.suppress(OSError):
-            fcntl.lockf(1, fcntl.LOCK_EX)
-            stack.callback(fcntl.lockf, 1, fcntl.LOCK_UN)
-        yield
+        peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+        return peak if sys.platform == "darwin" else peak * 1024
+    try:
+        return int(os.read(descriptor, 256).split()[1]) * mmap.PAGESIZE
+    finally:
+        os.close(descriptor)

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import codecs
 import contextlib
+import io
 import json
 import os
+import re
 import signal
 import sys
 from collections.abc import AsyncIterator, Mapping, Sequence
 
-from ddq.cli.work.command_log import CommandLog
 from ddq.diagnosis.error_lines import failure_lines
 from ddq.worker import Job, Retry
 
@@ -20,6 +22,10 @@ _POLL_S = 0.02
 _TAIL_MAX_BYTES = 1_500
 _CAUSE_MAX_BYTES = 400
 _KEPT_MAX_BYTES = 32_768
+
+_CONTROLS = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029]")
+_OWN_LINE = "\nddq"
+_FORGED = re.compile(f"(?<={_OWN_LINE}):")
 
 
 def environment(job: Job) -> Mapping[bytes, bytes]:
@@ -196,3 +202,24 @@ def _signal_group(group: int, number: int) -> bool:
     except (ProcessLookupError, PermissionError):
         return False
     return True
+
+
+class CommandLog:
+    """Makes a command's stderr safe for the worker's log, since it may quote the task.
+
+    It escapes control characters, and marks lines that start like ddq's own, chunk by chunk.
+    """
+
+    def __init__(self) -> None:
+        utf8 = codecs.getincrementaldecoder("utf-8")(errors="backslashreplace")
+        # A carriage return becomes a line break, so that it cannot overwrite a line.
+        self._decoder = io.IncrementalNewlineDecoder(utf8, translate=True)
+        self._recent = "\n"
+
+    def safe(self, chunk: bytes) -> bytes:
+        """Return what to write for the next chunk. An empty chunk ends the output."""
+        text = self._decoder.decode(chunk, final=not chunk)
+        before = self._recent
+        self._recent = (before + text)[-len(_OWN_LINE) :]
+        text = _FORGED.sub(" (command):", before + text)[len(before) :]
+        return _CONTROLS.sub(lambda found: f"\\u{ord(found[0]):04x}", text).encode()

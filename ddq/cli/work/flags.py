@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import faulthandler
 import functools
 import os
@@ -25,17 +26,20 @@ from ddq.cli.common.options import (
 )
 from ddq.cli.work.child import Assignment, ParentLink
 from ddq.cli.work.load_app import load_apps
-from ddq.cli.work.memory import parse_memory_limit
-from ddq.cli.work.parent import supervise
 from ddq.cli.work.printing import print_summary
 from ddq.cli.work.reload import run_reloading
 from ddq.cli.work.running import WorkerRun
+from ddq.cli.work.supervising import supervise
 from ddq.client import Access
 from ddq.config import DEFAULT_ADDRESS, StartupError, split_address
+from ddq.sizes import parse_size
 from ddq.telemetry.logs import add_fallback
 
 DEFAULT_GRACE = timedelta(seconds=30)
 _PROCESSES = "Processes"
+
+_LIMIT_MIN_BYTES = 10**7
+"""Less than any worker needs. A smaller number was probably meant as KiB, as in Celery."""
 
 
 def _parse_listen(text: str) -> str:
@@ -44,6 +48,14 @@ def _parse_listen(text: str) -> str:
     except StartupError as error:
         raise typer.BadParameter(str(error)) from None
     return text
+
+
+def _parse_memory_limit(text: str) -> int:
+    """Return the bytes of a size such as 500MB or 1.5GiB."""
+    with contextlib.suppress(ValueError):
+        if (size_bytes := parse_size(text)) >= _LIMIT_MIN_BYTES:
+            return size_bytes
+    raise typer.BadParameter(f"{text!r} is not a size of at least 10MB, such as 500MB or 1.5GiB")
 
 
 @with_access
@@ -168,7 +180,7 @@ def work(
         typer.Option(
             "--max-memory-per-process",
             metavar="SIZE",
-            parser=parse_memory_limit,
+            parser=_parse_memory_limit,
             help="Replace a child process whose resident memory exceeds this size after a task, "
             "for example 500MB.",
             rich_help_panel=_PROCESSES,

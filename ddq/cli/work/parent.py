@@ -3,29 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
 import logging
-import os
 import signal
-import sys
 import time
-from collections.abc import Callable
 from dataclasses import asdict, replace
 from typing import Any
 
 from ddq.child import reap_orphans
-from ddq.cli.common.exits import CommandError, ExitCode, complain
-from ddq.cli.common.signals import stopping
 from ddq.cli.work.adoption import Adoption
 from ddq.cli.work.child import STATS_PERIOD_S, Assignment, dump_signal
 from ddq.cli.work.freezes import FreezeWatch
-from ddq.cli.work.task_board import board_file, clear_board, read_board
-from ddq.config import StartupError
-from ddq.processes import ChildFailedError, ChildKilledError, ProcessSupervisor, Supervised
+from ddq.cli.work.task_board import clear_board, read_board
+from ddq.exit_codes import ExitCode
 from ddq.processes.child_handle import Child
-from ddq.processes.policy import Exit, Policy
-from ddq.processes.supervisor import describe_exit
+from ddq.processes.supervisor import Exit, Policy, describe_exit
 from ddq.telemetry.health import STOPPING, Readiness
 from ddq.worker import Verdict, WorkerStats
 from ddq.worker.completer import STOP_TIMEOUT_S
@@ -34,11 +26,6 @@ log = logging.getLogger("ddq.worker")
 
 SLOW_START_S = 30.0
 """A child that is not ready after this time is reported, and prints its stacks."""
-EXIT_MAX_S = 20.0
-"""The time from the second signal to the kill: enough for a worker to release its tasks."""
-
-# The argument `work` keeps gRPC's fork support on; see ddq/cli/__init__.py.
-_COMMAND = (sys.executable, "-P", "-m", "ddq.cli.work_process", "work")
 _LASTING_ERRORS = frozenset({ExitCode.USAGE, ExitCode.DENIED})
 _SIGNAL_STATUS = 128
 _CRASHES_MAX_COUNT = 10
@@ -230,50 +217,3 @@ def _report_slow_start(child: Child) -> None:
         {"number": child.number, "pid": child.pid, "step": step, "after_s": SLOW_START_S},
     )
     child.signal(dump_signal())
-
-
-async def supervise(
-    assignment: Assignment,
-    processes: int,
-    count: int | None,
-    summarize: Callable[[WorkerStats], None],
-    health_listen: str | None = None,
-) -> int:
-    """Run workers in child processes until they finish or are stopped; return the exit status."""
-    processes = min(processes, count or processes)
-    stack, loop, stop = contextlib.AsyncExitStack(), asyncio.get_running_loop(), asyncio.Event()
-    descriptors = [stack.enter_context(board_file(processes)).fileno()]
-    assignment = replace(assignment, board_fd=descriptors[0])
-    if sys.__stdin__ is not None:
-        descriptors.append(stdin_fd := os.dup(0))
-        stack.callback(os.close, stdin_fd)
-        assignment = replace(assignment, stdin_fd=stdin_fd)
-    policy = WorkerPolicy(assignment, processes, count)
-    # Only the second signal limits the time of the stop hooks.
-    supervised = Supervised(
-        _COMMAND, b"", processes, None, EXIT_MAX_S, dies_with_parent=True, descriptors=descriptors
-    )
-    loop.add_signal_handler(signal.SIGTSTP, policy.suspend)
-    for number in (signal.SIGUSR1, signal.SIGUSR2):
-        loop.add_signal_handler(number, policy.pass_on, number)
-    try:
-        with stopping(stop.set, ignores_echo=True):
-            async with stack:
-                if health_listen is not None:
-                    from ddq.telemetry.http import served_registry  # noqa: PLC0415 - rarely used
-
-                    at = await stack.enter_async_context(
-                        served_registry(health_listen, None, policy)
-                    )
-                    complain(f"health at http://{at}/livez and /readyz")
-                stack.push_async_callback(policy.join)
-                stack.callback(asyncio.create_task(policy.watch(), name="ddq watch").cancel)
-                await ProcessSupervisor(supervised, policy).run(stop, lambda _: None)
-    except ChildFailedError as error:
-        return error.status
-    except (ChildKilledError, StartupError) as error:
-        raise CommandError(str(error)) from None
-    finally:
-        if policy.stats is not None and policy.status != ExitCode.BROKEN_PIPE:
-            summarize(policy.stats)
-    return policy.status or (ExitCode.FAILED if policy.stats and policy.stats.early else 0)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from ddq.cli.common.exits import complain
@@ -84,3 +85,16 @@ def print_summary(stats: WorkerStats, *, as_json: bool) -> None:
     parts = ", ".join(f"{count} {name}" for name, count in verdicts.items() if count) or "nothing"
     early = f"{stats.early} EARLY" if stats.early else "none early"
     complain(f"delivered {stats.delivered}: {parts}; {early}")
+
+
+@contextlib.contextmanager
+def locked_stdout() -> Iterator[None]:
+    """Keep the other children from printing, since a pipe may interleave long lines."""
+    with contextlib.ExitStack() as stack:
+        import fcntl  # noqa: PLC0415 - missing on Windows
+
+        # Not every system can lock a pipe or a terminal.
+        with contextlib.suppress(OSError):
+            fcntl.lockf(1, fcntl.LOCK_EX)
+            stack.callback(fcntl.lockf, 1, fcntl.LOCK_UN)
+        yield

@@ -11,13 +11,21 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
-from ddq.cli.common.exits import ExitCode, complain
+from ddq.cli.common.exits import complain
 from ddq.cli.common.output import emit
 from ddq.cli.common.signals import stopping
-from ddq.cli.work.child import ParentLink, locked_stdout
+from ddq.cli.work.child import ParentLink
 from ddq.cli.work.exec_handler import run_command
-from ddq.cli.work.printing import announce, job_document, print_job, print_summary, report_missing
+from ddq.cli.work.printing import (
+    announce,
+    job_document,
+    locked_stdout,
+    print_job,
+    print_summary,
+    report_missing,
+)
 from ddq.client import Client
+from ddq.exit_codes import ExitCode
 from ddq.worker import Job, Verdict, Worker
 from ddq.worker.signals import also_on_signals
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -15,9 +16,15 @@ from pathlib import Path
 import redis.exceptions
 from redis.asyncio.connection import AbstractConnection
 
-from ddq.store.connection import Command, NotSentError, RedisConnection, ReplyLostError
+from ddq.errors import StoreUnreachable
+from ddq.store.connection import (
+    Command,
+    NotSentError,
+    RedisConnection,
+    ReplyLostError,
+)
 from ddq.store.runtime.checks.findings import Finding, listed
-from ddq.store.runtime.checks.queries import find_data_nodes, query, query_each
+from ddq.store.runtime.checks.queries import query, query_each
 from ddq.store.runtime.privacy import closing_advice, exposes_password, exposes_tasks
 from ddq.store.schema.keys import TOPICS
 from ddq.store.topology import Node, StoreUrl, Topology, info_fields
@@ -38,7 +45,7 @@ async def examine_passwords(url: StoreUrl, topology: Topology, timeout_s: float)
     )
     nodes, sentinels = await asyncio.gather(
         _serving(
-            await find_data_nodes(topology, timeout_s),
+            await _data_nodes(topology, timeout_s),
             anonymous.connection_to,
             ("HLEN", TOPICS),
             timeout_s,
@@ -62,7 +69,7 @@ async def examine_passwords(url: StoreUrl, topology: Topology, timeout_s: float)
 
 async def examine_files(topology: Topology, timeout_s: float) -> list[Finding]:
     """Warn about the data nodes' files that are on this host, and that every user can read."""
-    nodes = await find_data_nodes(topology, timeout_s)
+    nodes = await _data_nodes(topology, timeout_s)
     deadline_s = asyncio.get_running_loop().time() + timeout_s
     results = await query_each(_exposed(topology, node, deadline_s) for node in nodes)
     exposed = {pair for each in results if isinstance(each, dict) for pair in each.items()}
@@ -73,6 +80,20 @@ async def examine_files(topology: Topology, timeout_s: float) -> list[Finding]:
         )
         for path, secret in sorted(exposed)
     ]  # fmt: skip
+
+
+async def _data_nodes(topology: Topology, timeout_s: float) -> list[Node]:
+    """Return the masters and their online replicas."""
+    deadline_s = asyncio.get_running_loop().time() + timeout_s
+    nodes: list[Node] = []
+    # The other checks report unreachable nodes.
+    with suppress(StoreUnreachable):
+        nodes += await topology.masters(deadline_s)
+    if topology.kind != "single":
+        for found in await query_each([topology.replicas(each, deadline_s) for each in nodes]):
+            if not isinstance(found, StoreUnreachable):
+                nodes += [replica.node for replica in found if replica.online]
+    return nodes
 
 
 async def _exposed(topology: Topology, node: Node, deadline_s: float) -> dict[Path, str]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from typing import TypeVar
 
 from ddq.errors import StoreUnreachable
@@ -57,20 +57,6 @@ async def query(topology: Topology, node: Node, command: Command, deadline_s: fl
         # It must not be mistaken for a disabled command.
         raise StoreUnreachable(f"store node {node} is busy and cannot be checked: {reply}")
     return reply
-
-
-async def find_data_nodes(topology: Topology, timeout_s: float) -> list[Node]:
-    """Return the masters and their online replicas."""
-    deadline_s = asyncio.get_running_loop().time() + timeout_s
-    nodes: list[Node] = []
-    # The other checks report unreachable nodes.
-    with suppress(StoreUnreachable):
-        nodes += await topology.masters(deadline_s)
-    if topology.kind != "single":
-        for found in await query_each([topology.replicas(each, deadline_s) for each in nodes]):
-            if not isinstance(found, StoreUnreachable):
-                nodes += [replica.node for replica in found if replica.online]
-    return nodes
 
 
 async def read_config(
