@@ -17,8 +17,7 @@ from chaos.simulation.store.sentinel import Sentinel, SentinelFile
 from chaos.simulation.store.valkey import Folder, Setting, Valkey
 from ddq.node.local.config import DEFAULTS, Directives
 from ddq.node.local.hidden import HiddenServer
-from ddq.node.sentinels import Sentinels
-from ddq.node.terms.access import Access
+from ddq.node.terms.access import Access, Sentinels
 from ddq.node.terms.joining import Joining
 from ddq.node.terms.state import term_of
 from ddq.store.sickness import SLOW_S, Sickness

@@ -11,11 +11,12 @@ from __future__ import annotations
 import logging
 import ssl
 import threading
+from collections.abc import Iterator
+from datetime import UTC, datetime
 from pathlib import Path
 
 import grpc
 
-from ddq.access.expiry import expire_time_s
 from ddq.access.files import Signature, signature
 from ddq.config import Settings, StartupError
 from ddq.text import read_pem
@@ -24,6 +25,9 @@ log = logging.getLogger(__name__)
 
 TLS_MIN_VERSION = ssl.TLSVersion.TLSv1_2
 """gRPC has the same bound, which it does not let one lower."""
+
+_BEGIN, _END = "-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"
+_VERSION, _UTC_TIME = 0xA0, 0x17
 
 
 class CertificateFiles:
@@ -182,3 +186,38 @@ def _reason(error: OSError) -> str:
         return f"{error.reason or error}; is it PEM, and does the key belong to the certificate?"
     where = f" ({error.filename})" if error.filename else ""
     return f"{error.strerror or error}{where}"
+
+
+def expire_time_s(pem: str) -> float:
+    """When the first certificate of a file expires, in s since 1970.
+
+    Python's ssl says that only of a peer's certificate. X.509 consists of nested DER elements, each
+    with a tag, a length and its content; RFC 5280 has their order.
+
+    Raises:
+        ValueError: there is none.
+    """
+    begin = pem.index(_BEGIN)
+    der = ssl.PEM_cert_to_DER_cert(pem[begin : pem.index(_END, begin) + len(_END)])
+    ((_, certificate),) = _elements(der)
+    _, signed = next(_elements(certificate))
+    # The version may be missing; then come serial number, algorithm, issuer and validity.
+    fields = [content for tag, content in _elements(signed) if tag != _VERSION]
+    _, (tag, text) = _elements(fields[3])
+    form = "%y%m%d%H%M%SZ" if tag == _UTC_TIME else "%Y%m%d%H%M%SZ"
+    return datetime.strptime(text.decode(), form).replace(tzinfo=UTC).timestamp()
+
+
+def _elements(der: bytes) -> Iterator[tuple[int, bytes]]:
+    """Tag and content of each element of a sequence."""
+    at = 0
+    while at < len(der):
+        tag, length = der[at], der[at + 1]
+        at += 2
+        if length & 0x80:
+            # The length of the length.
+            count = length & 0x7F
+            length = int.from_bytes(der[at : at + count], "big")
+            at += count
+        yield tag, der[at : at + length]
+        at += length

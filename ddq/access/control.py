@@ -18,8 +18,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeAlias
 
+from ddq.access.certificates import expire_time_s
 from ddq.access.entries import AccessFileError, Entry, read_entries
-from ddq.access.expiry import expire_time_s
 from ddq.access.files import Signature, signature
 from ddq.access.rules import Rule, Topics
 from ddq.access.scopes import Scope, Scopes

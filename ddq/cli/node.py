@@ -231,7 +231,7 @@ def node(
     signal.signal(signal.SIGTERM, lambda *_: os._exit(ExitCode.OK))
     # Late, so that other commands do not load it.
     from ddq.node.run import NodeOptions, NodeStartError, become_server, check_force_master  # noqa: PLC0415
-    from ddq.node.sentinels import Sentinels  # noqa: PLC0415
+    from ddq.node.terms.access import Sentinels  # noqa: PLC0415
     from ddq.node.terms.membership import NODES_MIN_COUNT  # noqa: PLC0415
     from ddq.store.runtime.binary import find_server  # noqa: PLC0415
 

@@ -14,7 +14,7 @@ from ddq.cli.node import parse_peers, parse_sentinels
 if TYPE_CHECKING:
     from ddq.node.local.config import Login
     from ddq.node.peers import Gates
-    from ddq.node.sentinels import Sentinels
+    from ddq.node.terms.access import Sentinels
     from ddq.node.terms.observer import Observer
 
 NodeConfigOption = Annotated[
@@ -69,7 +69,7 @@ def sentinels_of(
     ca_file: Path | None,
 ) -> Sentinels:
     """Return the Sentinels that the options describe."""
-    from ddq.node.sentinels import Sentinels  # noqa: PLC0415 - see reach
+    from ddq.node.terms.access import Sentinels  # noqa: PLC0415 - see reach
 
     return Sentinels(
         parse_sentinels(addresses),

@@ -129,9 +129,19 @@ def serve(
     """
     reject_on_windows("`ddq serve`")
     if processes > 1:
-        _serve_together(
-            settings, store, listen, scheduler, processes, metrics_listen, log_level, log_format
-        )
+        from ddq.cli.multiprocess import run_several  # noqa: PLC0415 - loaded when used
+
+        def all_ready(info: dict[str, Any], metrics: str | None) -> None:
+            say(
+                f"ddq {__version__} on {info['address']} in {processes} processes, "
+                f"store {info['store']}{metrics_note(metrics, settings)}"
+            )
+
+        run_several(
+            "serve", processes, {"store": store, "scheduler": scheduler}, settings,
+            listen=listen, metrics_listen=metrics_listen, log_level=log_level,
+            log_format=log_format, ready=all_ready,
+        )  # fmt: skip
         return
 
     from ddq.server import ServerOptions  # noqa: PLC0415 - loaded when used
@@ -147,31 +157,6 @@ def serve(
         listen, store, scheduler, settings=settings, metrics_listen=metrics_listen
     )
     _serve(options, log_level, log_format, ready)
-
-
-def _serve_together(
-    settings: Settings,
-    store: str,
-    listen: str,
-    scheduler: bool | None,
-    processes: int,
-    metrics_listen: str | None,
-    log_level: LogLevel,
-    log_format: LogFormat,
-) -> None:
-    from ddq.cli.multiprocess import run_several  # noqa: PLC0415 - loaded when used
-
-    def ready(info: dict[str, Any], metrics: str | None) -> None:
-        say(
-            f"ddq {__version__} on {info['address']} in {processes} processes, "
-            f"store {info['store']}{metrics_note(metrics, settings)}"
-        )
-
-    run_several(
-        "serve", processes, {"store": store, "scheduler": scheduler}, settings,
-        listen=listen, metrics_listen=metrics_listen, log_level=log_level,
-        log_format=log_format, ready=ready,
-    )  # fmt: skip
 
 
 def _serve(

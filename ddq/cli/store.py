@@ -83,10 +83,10 @@ def accept_rollback(
     async def run() -> None:
         from ddq.store.runtime.all_shards import operator_call  # noqa: PLC0415 - loaded when used
 
-        async with opened_store(store, settings) as (opened, call):
+        async with opened_store(store, settings) as opened:
             api, registry = opened.recovery_api, opened.topics
             # No topic can be loaded while the registry's loss is not accepted.
-            version = await registry.version(call)
+            version = await registry.version(operator_call(opened))
             with_registry = (
                 not topic or registry.is_lost or (registry.was_recovered and not version.count)
             )
@@ -129,7 +129,7 @@ def reset_clock(
     """
 
     async def run() -> None:
-        async with opened_store(store, settings) as (opened, _):
+        async with opened_store(store, settings) as opened:
             found, missing = await find_topics(opened, topic)
             if missing:
                 raise CommandError(f"topic {missing[0]!r} does not exist", ExitCode.NOT_FOUND)

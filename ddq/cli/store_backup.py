@@ -97,7 +97,7 @@ def backup(
         path = _path(file, STDOUT)
         if json and is_stdout(path):
             raise UsageError("--json and the backup cannot share stdout; give the name of a file")
-        async with opened_store(store, settings) as (opened, _):
+        async with opened_store(store, settings) as opened:
             try:
                 found, missing = await find_topics(opened, topic, skip_unreadable=False)
             except NotEnoughReplicas:
@@ -174,7 +174,7 @@ def restore(
                     )
                 source = renamed(saved, chosen[0], new_name)
                 chosen = source.topics
-            async with opened_store(store, settings) as (opened, _):
+            async with opened_store(store, settings) as opened:
                 with shard_progress("checking the backup") as progress:
                     report = await restoring.restore(opened, source, chosen, options, progress)
         _print(report, "Checked" if check else "Restored", json=json)
@@ -198,7 +198,7 @@ def clear_restore(
     from ddq.store.runtime.backup import abandoned  # noqa: PLC0415 - loaded when used
 
     async def run() -> None:
-        async with opened_store(store, settings) as (opened, _):
+        async with opened_store(store, settings) as opened:
             found, _missing = await find_topics(opened, topic)
             remains = await abandoned.find_remains(opened, found, topic or [])
             if names := ", ".join(remains.names):

@@ -32,7 +32,7 @@ def check(settings: Settings, store: StoreLocation, json: Json = False) -> None:
         from ddq.store.runtime.checks.store_format import examine_format  # noqa: PLC0415
         from ddq.store.runtime.lifecycle import check_options, examine_store  # noqa: PLC0415
 
-        async with opened_store(store, settings) as (opened, _):
+        async with opened_store(store, settings) as opened:
             examination = await examine_store(opened)
             url, topology = check_options(settings, store), opened.pool.topology
             timeout_s = settings.store_timeout_ms / MS_PER_SECOND

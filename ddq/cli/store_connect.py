@@ -17,7 +17,6 @@ from ddq.errors import StoreUnreachable
 from ddq.exit_codes import ExitCode
 
 if TYPE_CHECKING:
-    from ddq.store.pipeline.runner import Call
     from ddq.store.runtime.open import Store
     from ddq.task import Topic
 
@@ -30,10 +29,10 @@ Topics = Annotated[
 
 
 @asynccontextmanager
-async def opened_store(url_text: str, settings: Settings) -> AsyncIterator[tuple[Store, Call]]:
-    """The store, and a call that waits for no replica: an operator's way out must work when the
-    barrier does not."""
-    from ddq.store.runtime.embedded import StoreStartError, socket_path_of  # noqa: PLC0415
+async def opened_store(url_text: str, settings: Settings) -> AsyncIterator[Store]:
+    """Yield the store without checking its settings, and close it afterwards."""
+    from ddq.store.runtime.binary import StoreStartError  # noqa: PLC0415
+    from ddq.store.runtime.embedded import socket_path_of  # noqa: PLC0415
     from ddq.store.runtime.lifecycle import (  # noqa: PLC0415 - with the rest that is loaded when used
         check_options,
         store_call,
@@ -61,7 +60,7 @@ async def opened_store(url_text: str, settings: Settings) -> AsyncIterator[tuple
     store = open_store(open_topology(url), settings)
     try:
         await _wait_for_silent_nodes(store, str(url), store_call(store).deadline_s)
-        yield store, replace(store_call(store), durable=False)
+        yield store
     finally:
         await store.close()
 

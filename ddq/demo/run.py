@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import shutil
 import tempfile
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -33,13 +34,13 @@ class DemoError(Exception):
     """The demo could not be carried through; the message says why."""
 
 
-async def run_demo(*, tasks: int = TASKS, seed: int = 1) -> bool:
+async def run_demo() -> bool:
     """Plays the demo and prints the bill. Returns whether it adds up.
 
     Raises:
         DemoError, StartupError, DdqError
     """
-    plan = make_plan(tasks, seed)
+    plan = make_plan(TASKS, seed=1)
     cancelled: set[str] = set()
     async with contextlib.AsyncExitStack() as stack:
         folder = Path(tempfile.mkdtemp(prefix="ddq-demo-"))
@@ -124,7 +125,7 @@ async def _produce(
     client: Client, tasks: Sequence[PlannedTask], screen: DemoScreen, cancelled: set[str]
 ) -> None:
     """Enqueues a share of the tasks, a few at a time, and cancels those that the plan says."""
-    for batch in _slices(tasks, PRODUCE_BATCH):
+    for batch in itertools.batched(tasks, PRODUCE_BATCH):
         for result in await client.enqueue_batch(TOPIC, [task.new_task() for task in batch]):
             result.unwrap()
         await asyncio.sleep(PRODUCE_INTERVAL_S)
@@ -175,7 +176,3 @@ async def _watch(client: Client, pool: WorkerPool, screen: DemoScreen, total: in
 
 async def _ids(client: Client, state: TaskState) -> set[str]:
     return {task.id async for task in client.list_tasks(TOPIC, state, page_size=1_000)}
-
-
-def _slices(tasks: Sequence[PlannedTask], size: int) -> Iterable[Sequence[PlannedTask]]:
-    return (tasks[at : at + size] for at in range(0, len(tasks), size))

@@ -33,8 +33,7 @@ from ddq.node.local.overrides import overrides
 from ddq.node.local.repair import adopt_folder, repair_log
 from ddq.node.local.tls import Tls
 from ddq.node.peers import Gates
-from ddq.node.sentinels import Sentinels
-from ddq.node.terms.access import Access
+from ddq.node.terms.access import Access, Sentinels
 from ddq.node.terms.change import NOWHERE
 from ddq.node.terms.joining import Joining
 from ddq.node.terms.observer import Observer

@@ -16,8 +16,7 @@ from ddq.deferred.outcomes import Outcome
 from ddq.deferred.requests import Request
 from ddq.deferred.step import send_step
 from ddq.outbox.base import Outbox
-from ddq.outbox.missing_topic import withheld
-from ddq.outbox.relay import SEND_S, Relay, Send, log
+from ddq.outbox.relay import SEND_S, Relay, Send, log, withheld
 from ddq.outbox.table import RelayTable
 from ddq.worker.bridge import call_in, run_in_thread
 from ddq.worker.hooks import HookThreads

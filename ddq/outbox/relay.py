@@ -20,14 +20,13 @@ from typing import TypeAlias
 from google.protobuf.message import DecodeError
 
 from ddq import errors
-from ddq.client import Enqueued, NewTask, OnConflict
+from ddq.client import Client, Enqueued, NewTask, OnConflict
 from ddq.client.codec.tasks import already_enqueued
 from ddq.deferred.causes import cause_of
 from ddq.deferred.guard import IsForeign
 from ddq.deferred.order import STEP_MAX_COUNT, Label, labels, limited, steps
 from ddq.deferred.outcomes import Outcome, failure, with_advice
 from ddq.deferred.requests import KEY_CANCELS, Kind, Request
-from ddq.outbox.missing_topic import MARK
 from ddq.outbox.rows import Claimed, RowState, Waiting, new_request_id, request_of
 from ddq.outbox.table import RelayTable
 from ddq.telemetry.logs import escaping_logger
@@ -51,6 +50,9 @@ Send: TypeAlias = Callable[[Sequence[Request], float], Sequence[Outcome]]
 """Sends independent requests, which have no effect after the given monotonic time."""
 
 _CANCELS = {Kind.CANCEL, *KEY_CANCELS}
+
+_MISSING_TOPIC_MARK = "waits for its topic: "
+"""Begins the error of a waiting cancel that has once found its topic missing."""
 
 
 class Relay:
@@ -232,6 +234,37 @@ class Relay:
             log.warning(line, {"topic": self._table.topic, **fields})
 
 
+async def withheld(
+    client: Client, requests: Sequence[Request], timeout_s: float
+) -> dict[int, errors.DdqError]:
+    """Return by position the outcome of each request of one topic that must not be sent.
+
+    This keeps a cancel that waited for its topic away from tasks that were enqueued long after it.
+    A restore may bring back the task of such a cancel, and a restored topic keeps its creation
+    time. A topic that was created after the cancel has only newer tasks.
+    """
+    times_ms = {
+        at: each.topic_before_ms
+        for at, each in enumerate(requests)
+        if each.topic_before_ms and each.task is None
+    }
+    if not times_ms:
+        return {}
+    try:
+        topic = await client.get_topic(requests[0].topic, timeout_s=timeout_s)
+    except errors.PermissionDenied:
+        text = (
+            "the topic was missing, and the worker's token may not read whether it was restored; "
+            "retry this cancel after a restore, and otherwise delete it"
+        )
+        return dict.fromkeys(times_ms, errors.FailedPrecondition(text))
+    except errors.DdqError as error:
+        return dict.fromkeys(times_ms, error)
+    created_ms = topic.create_time.timestamp() * 1_000 if topic.create_time else 0
+    late = errors.TaskNotFound("the topic is newer than the cancel")
+    return {at: late for at, before_ms in times_ms.items() if created_ms >= before_ms}
+
+
 def _is_obsolete(row: Waiting) -> bool:
     """Return whether a later row undoes all that this enqueue would do.
 
@@ -242,7 +275,7 @@ def _is_obsolete(row: Waiting) -> bool:
 
 def _request(topic: str, row: Waiting, claimed: Claimed) -> Request:
     request = request_of(topic, row, claimed)
-    if (claimed.error or "").startswith(MARK):
+    if (claimed.error or "").startswith(_MISSING_TOPIC_MARK):
         request = dataclasses.replace(request, topic_before_ms=claimed.created_ms)
     if row.is_key_cancelled and request.kind is Kind.DEBOUNCE:
         # The new task is obsolete, but the task that it replaces may have another key.
@@ -268,4 +301,7 @@ def _after_failure(request: Request, error: errors.DdqError) -> tuple[RowState, 
     if not cause_of(request, error).retries_row:
         return RowState.REJECTED, text
     was_missing = request.topic_before_ms or isinstance(error, errors.TopicNotFound)
-    return RowState.WAITING, MARK + text if was_missing and request.task is None else text
+    return (
+        RowState.WAITING,
+        _MISSING_TOPIC_MARK + text if was_missing and request.task is None else text,
+    )

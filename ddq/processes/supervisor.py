@@ -20,8 +20,6 @@ BACKOFF_MIN_S = 0.1
 BACKOFF_MAX_S = 10.0
 STABLE_S = 10.0
 """A process that worked for so long is replaced without the delay of those before it."""
-HURRY_S = 5.0
-"""From the second signal to SIGKILL."""
 
 
 class Exit(enum.Enum):
@@ -86,7 +84,7 @@ class Supervised:
         options: its standard input.
         count: how many.
         stop_s: from SIGTERM to SIGKILL, in seconds; None: no limit.
-        hurry_s: from the second signal to SIGKILL; None: HURRY_S.
+        hurry_s: from the second signal to SIGKILL.
         dies_with_parent: whether the processes are killed with their parent, instead of draining.
         descriptors: open files that the processes inherit.
     """
@@ -95,7 +93,7 @@ class Supervised:
     options: bytes
     count: int
     stop_s: float | None
-    hurry_s: float | None = None
+    hurry_s: float = 5.0
     dies_with_parent: bool = False
     descriptors: Sequence[int] = ()
 
@@ -191,7 +189,7 @@ class ProcessSupervisor:
                 raise ChildFailedError(status)
             if not stop.is_set():
                 raise ChildKilledError(
-                    f"{_name(child)} {_end(status)} during startup; check the system log for the "
+                    f"{describe_exit(child)} during startup; check the system log for the "
                     "cause, then start ddq again"
                 )
 
@@ -365,7 +363,7 @@ class ProcessSupervisor:
         """Their second signal."""
         for child in self._alive:
             self._policy.hurry(child)
-        self._loop.call_later(self._supervised.hurry_s or HURRY_S, self._kill_left)
+        self._loop.call_later(self._supervised.hurry_s, self._kill_left)
 
     def _kill_left(self) -> None:
         for child in self._alive:

@@ -8,6 +8,7 @@ registry does not delay tasks on known shards.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import itertools
 import logging
@@ -118,11 +119,9 @@ class ShardTable:
                 await asyncio.sleep(RETRY_S)
 
     async def _wait(self, until_s: float) -> None:
-        try:
+        with contextlib.suppress(TimeoutError):
             async with asyncio.timeout_at(until_s):
                 await self._changed.wait()
-        except TimeoutError:
-            pass
 
     async def _check_some(self) -> None:
         names = list(itertools.islice(self._checks, READ_MAX_COUNT))

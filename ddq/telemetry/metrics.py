@@ -29,7 +29,6 @@ R = TypeVar("R")
 RPC_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60)
 SEND_BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5)
 LATENESS_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2, 5, 10, 30, 120)
-BARRIER_BUCKETS_S = SEND_BUCKETS_S
 OTHER_TOPICS = "other"
 """The label of the topics that have none of their own."""
 RESULT_TOPICS_MAX_COUNT = 100
@@ -191,13 +190,13 @@ class Metrics:
     barrier_seconds: Histogram = metric(
         "ddq_barrier_seconds",
         "round-trip time of the pipelined batches that waited for confirmation by replicas",
-        "all", (), BARRIER_BUCKETS_S,
+        "all", (), SEND_BUCKETS_S,
     )  # fmt: skip
     held_seconds: Histogram = metric(
         "ddq_barrier_held_seconds",
         "additional time that replies were held because replicas did not confirm them at the "
         "first try",
-        "all", (), BARRIER_BUCKETS_S,
+        "all", (), SEND_BUCKETS_S,
     )  # fmt: skip
 
     held: Gauge = metric(

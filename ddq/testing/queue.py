@@ -18,17 +18,16 @@ from ddq.app.arguments.payload import read_envelope
 from ddq.app.commit import _fail
 from ddq.app.dispatch import name_in
 from ddq.app.group import _by_topic
-from ddq.client import Client, SyncClient, Task, TaskState
+from ddq.client import Client, ResultStatus, SyncClient, Task, TaskState
+from ddq.client.results import drop_text
 from ddq.config import DEFAULTS, LIMITS
 from ddq.deferred.requests import Request
-from ddq.errors import TopicNotFound
+from ddq.errors import NotFound, TopicNotFound
 from ddq.outbox import OutboxRow
 from ddq.spawning import start_soon
-from ddq.testing.asgi import django_queries_in
 from ddq.testing.feed import Feed
-from ddq.testing.loop import CallerThread
+from ddq.testing.loop import CallerThread, django_queries_in
 from ddq.testing.outbox import OutboxRows
-from ddq.testing.results import dropped_result
 from ddq.testing.timetable import WAITING, Times, Timetable
 from ddq.worker import Handler, Job, Verdict, Worker
 from ddq.worker.handlers import MixedHandler
@@ -286,7 +285,7 @@ class _Attempts:
                 self._feed.settled(job, verdict)
 
         self.verdicts[job.topic, job.id] = verdict
-        if verdict is Verdict.ACKED and (problem := dropped_result(self._client, job)):
+        if verdict is Verdict.ACKED and (problem := _dropped_result(self._client, job)):
             self.errors.append(RuntimeError(problem))
         if job.misfit:
             self.errors.append(
@@ -301,6 +300,20 @@ async def _lifespan(apps: Iterable[App], thread: CallerThread | None) -> AsyncIt
         for app in apps:
             await stack.enter_async_context(app.life_hooks.lifespan(thread))
         yield
+
+
+def _dropped_result(client: SyncClient, job: Job) -> str | None:
+    """Say why the result of an acked job was not stored; None if it was, or if there is none.
+
+    A worker only logs that, and a test that passes shows no log.
+    """
+    if job.result_to_send() is not None:
+        with contextlib.suppress(NotFound):
+            task = client.get_task(job.topic, job.id, with_payload=False)
+            if task.result_status is ResultStatus.DROPPED:
+                why = job.encoding_problem() or drop_text(task.drop_cause)
+                return f"{job.topic}/{job.id} succeeded, but its result was dropped: {why}"
+    return None
 
 
 def _by_id(tasks: list[Times], verdicts: dict[tuple[str, str], Verdict]) -> dict[str, Verdict]:

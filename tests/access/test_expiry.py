@@ -13,7 +13,7 @@ from cryptography import x509
 
 from chaos.eventually import eventually
 from ddq.access import AccessControl, control
-from ddq.access.expiry import expire_time_s
+from ddq.access.certificates import expire_time_s
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1.delay_queue_service_pb2_grpc import DelayQueueServiceStub
 from tests.access.test_tls import server_settings

@@ -19,7 +19,7 @@ from ddq.node.local.config import Directives
 from ddq.node.local.tls import Tls
 from ddq.node.peers import Gates
 from ddq.node.position import State
-from ddq.node.sentinels import Sentinels
+from ddq.node.terms.access import Sentinels
 from ddq.store.runtime.binary import wheel_server
 from tests.node.test_process import tls_lines, until_it_says
 from tests.support.certificates import authority, other_authority

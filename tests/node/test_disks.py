@@ -12,11 +12,11 @@ import redis
 
 from ddq.node.local.config import DEFAULTS, Directives
 from ddq.node.local.repair import repair_log
-from ddq.node.local.sync_watch import DiskWatch
 from ddq.node.terms.change import promise_settings
+from ddq.node.terms.first_sync import DiskWatch
 from ddq.store.runtime.append_only import AllZerosError, trim_zeros
-from ddq.store.runtime.binary import wheel_server
-from ddq.store.runtime.embedded import EmbeddedStore, StoreStartError
+from ddq.store.runtime.binary import StoreStartError, wheel_server
+from ddq.store.runtime.embedded import EmbeddedStore
 from ddq.store.schema.keys import TERM, TOPICS, TOPICS_CONFIRMED
 from tests.node.test_process import node_command
 from tests.node.test_verify import master

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 import redis
 
-from ddq.node.local.replay_rights import with_replay_rights
+from ddq.node.local.acl import with_replay_rights
 from ddq.store.connection import packed_commands
 from ddq.store.runtime.append_only import trim_transaction
 from tests.node.terms.bare import PROGRAMS

@@ -30,7 +30,8 @@ from ddq.scheduler.process import SchedulerOptions, run_scheduler
 from ddq.server import ServerOptions, run_server
 from ddq.server.services.queue import QueueService
 from ddq.store.pipeline.runner import Call
-from ddq.store.runtime.embedded import EmbeddedStore, StoreStartError
+from ddq.store.runtime.binary import StoreStartError
+from ddq.store.runtime.embedded import EmbeddedStore
 from ddq.store.schema.keys import ShardId
 from ddq.store.schema.records import FORMAT
 from ddq.v1 import delay_queue_service_pb2 as pb

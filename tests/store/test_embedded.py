@@ -17,7 +17,8 @@ import redis
 
 from ddq.config import Settings
 from ddq.store.runtime import embedded
-from ddq.store.runtime.embedded import EmbeddedStore, StoreStartError
+from ddq.store.runtime.binary import StoreStartError
+from ddq.store.runtime.embedded import EmbeddedStore
 from tests.support.pidfd import pidfd_open
 from tests.support.queue import Queue
 from tests.support.store import ControlledStore, StoreServer

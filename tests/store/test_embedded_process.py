@@ -14,7 +14,8 @@ import redis
 
 from ddq.errors import StoreUnreachable
 from ddq.store.runtime import lifecycle
-from ddq.store.runtime.embedded import EmbeddedStore, StoreStartError, socket_path_of
+from ddq.store.runtime.binary import StoreStartError
+from ddq.store.runtime.embedded import EmbeddedStore, socket_path_of
 from ddq.store.topology import StoreUrl
 
 PARENT = """

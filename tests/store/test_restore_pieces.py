@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from ddq.store.runtime.backup import entries, journal, transfer
+from ddq.store.runtime.backup import entries, snapshot, transfer
 from tests.store.test_restore import (  # noqa: F401 - fixtures
     contents,
     ddq,
@@ -42,7 +42,7 @@ async def test_small_pieces_add_up_to_the_shard(full, ddq, monkeypatch):
     before = state(full)
     monkeypatch.setattr(entries, "PIECE_BYTES", 2_000)
     monkeypatch.setattr(entries, "PIECE_COUNT", 7)
-    monkeypatch.setattr(journal, "PAGE_COUNT", 4)
+    monkeypatch.setattr(snapshot, "JOURNAL_PAGE_COUNT", 4)
     monkeypatch.setattr(transfer, "BATCH_BYTES", 3_000)
     full.server.reset_stats()
     await ddq("backup")
@@ -55,7 +55,7 @@ async def test_small_pieces_add_up_to_the_shard(full, ddq, monkeypatch):
 @pytest.mark.parametrize("change", ["grows", "is trimmed", "is outrun", "loses one", "diverges"])
 async def test_the_journal_is_saved_as_it_is_at_the_snapshot(full, ddq, monkeypatch, change):
     client, key = full.server.sync, full.key("journal")
-    read_ahead, expected = journal.JournalReader.read_ahead, []
+    read_ahead, expected = snapshot.JournalReader.read_ahead, []
 
     async def racing(reader):
         await read_ahead(reader)
@@ -68,7 +68,7 @@ async def test_the_journal_is_saved_as_it_is_at_the_snapshot(full, ddq, monkeypa
             client.xdel(key, ids[2 if change == "loses one" else -1])
         expected.append(state(full))
 
-    monkeypatch.setattr(journal.JournalReader, "read_ahead", racing)
+    monkeypatch.setattr(snapshot.JournalReader, "read_ahead", racing)
     full.server.reset_stats()
     await ddq("backup")
     # Only a journal that was changed in the middle is read again, and so blocks the store.

@@ -36,12 +36,12 @@ _ROLE = ("replicaof", "slaveof")
 _OURS = {"port", "dir", *_ROLE, "replica-announce-ip", "replica-announce-port"}
 
 
-def inline_role_includes(template: str, depth: int = _INCLUDE_MAX_DEPTH) -> str:
+def inline_role_includes(template: str) -> str:
     """Replace each ``include`` that sets ``replicaof`` by its text, so that the line is dropped.
 
     The server would otherwise copy that master at once, before its own data has been compared.
     """
-    return inline_includes(template, _ROLE, "replace", depth)
+    return inline_includes(template, _ROLE, "replace")
 
 
 def inline_includes(

@@ -14,10 +14,9 @@ import redis.exceptions
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 
-from ddq.node.local.acl_copy import AclCopy
+from ddq.node.local.acl import AclCopy, revoking_rules, with_replay_rights
 from ddq.node.local.config import Directives, inline_includes
 from ddq.node.local.contents import read_position
-from ddq.node.local.replay_rights import revoking_rules, with_replay_rights
 from ddq.node.position import Position, Start, encode_starts
 from ddq.store.schema.keys import STARTS, TOPICS
 
@@ -170,20 +169,3 @@ def _admits(user: Mapping[bytes, Any], password: str | None) -> bool:
     flags = user.get(b"flags", ())
     digest = hashlib.sha256((password or "").encode()).hexdigest().encode()
     return b"on" in flags and (b"nopass" in flags or digest in user[b"passwords"])
-
-
-def has_synchronized(info: Mapping[str, Any]) -> bool:
-    """Return whether the server has synchronized with a master since it started.
-
-    This stays true if the link goes down again, since the server may have acknowledged writes in
-    the meantime.
-    """
-    return (
-        info.get("master_link_status") == "up"
-        or info.get("master_link_down_since_seconds", -1) != -1
-    )
-
-
-def is_rewriting(info: dict[str, Any]) -> bool:
-    """Return whether the server is writing a new append-only file, or is about to."""
-    return bool(info["aof_rewrite_in_progress"] or info["aof_rewrite_scheduled"])

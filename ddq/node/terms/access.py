@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
+import json
+import mmap
 import ssl
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import Any
 
 from ddq.node.local.config import Directives, Login
-from ddq.node.local.tls import Tls
-from ddq.node.sentinels import Sentinels
+from ddq.node.local.tls import Identity, Tls
 from ddq.node.terms.link import QUERY_TIMEOUT_S, Link, LinkError, SocketLink, checked
-from ddq.node.terms.memory import Memory
 from ddq.node.terms.state import PREFIX
 from ddq.store.connection import Command
 from ddq.store.reply_errors import error_code
@@ -43,9 +46,52 @@ GUARD_COMMANDS: tuple[Command, ...] = (
 """An example of each command that a guard needs on the data nodes."""
 LOGIN_ADVICE = "give --guard-username and DDQ_NODE_GUARD_PASSWORD of a user with `~ddq:* +@all`"
 
+_MEMORY_BYTES = 65_536
+
 
 class RejectedError(LinkError):
     """The server responds, but this login is wrong or lacks a permission."""
+
+
+@dataclass(frozen=True, slots=True)
+class Sentinels:
+    """The Sentinels' addresses and credentials.
+
+    Attributes:
+        addresses: the (host, port) of every Sentinel, including those that are down.
+        master_name: the name under which they monitor the master.
+        tls: whether they use TLS. ``ca_file`` is trusted in addition to the system's CAs.
+        identity: the client certificate, for Sentinels that require it.
+    """
+
+    addresses: Sequence[tuple[str, int]]
+    master_name: str
+    username: str | None = None
+    password: str | None = field(default=None, repr=False)
+    tls: bool = False
+    ca_file: str | None = None
+    identity: Identity | None = None
+
+
+class Memory:
+    """Passes what a guard has learned on to the guard that replaces it.
+
+    It holds one JSON value, which the processes that are forked later share.
+    """
+
+    def __init__(self) -> None:
+        self._bytes = mmap.mmap(-1, _MEMORY_BYTES)
+
+    def write(self, value: object) -> None:
+        """Replace the value. Sets are stored as lists."""
+        line = f"{json.dumps(value, default=sorted)}\n".encode()[:_MEMORY_BYTES]
+        self._bytes[: len(line)] = line
+
+    def read(self) -> Any:
+        """Return the value; None if no complete value was written."""
+        with contextlib.suppress(ValueError):
+            return json.loads(self._bytes[: self._bytes.find(b"\n", 0) + 1])
+        return None
 
 
 class Access:

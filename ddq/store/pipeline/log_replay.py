@@ -1,7 +1,7 @@
 """Checks that a data node would load ddq's writes from its append-only file.
 
 Older servers replay each transaction with the default user's permissions, and skip what that user
-may not write. `ddq node` prevents that (ddq/node/local/replay_rights.py).
+may not write. `ddq node` prevents that (ddq/node/local/acl.py).
 """
 
 from __future__ import annotations

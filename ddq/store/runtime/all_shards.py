@@ -24,7 +24,7 @@ BATCH_COUNT = 64
 
 
 def operator_call(store: Store) -> Call:
-    """Return a call with a new deadline that waits for no replica."""
+    """Return a call that waits for no replica: a way out must work when the barrier does not."""
     return replace(store_call(store), durable=False)
 
 

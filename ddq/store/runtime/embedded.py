@@ -26,8 +26,7 @@ from redis.backoff import NoBackoff
 
 from ddq.child import launched, send_signal
 from ddq.store.runtime.append_only import AllZerosError, trim_transaction, trim_zeros
-from ddq.store.runtime.binary import StoreStartError as StoreStartError  # noqa: PLC0414 - re-exported
-from ddq.store.runtime.binary import wheel_server
+from ddq.store.runtime.binary import StoreStartError, wheel_server
 from ddq.store.runtime.privacy import is_shared
 
 log = logging.getLogger(__name__)

@@ -8,16 +8,19 @@ import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-from ddq.errors import DdqError
+from ddq.errors import DdqError, StoreUnreachable
+from ddq.store.barrier import DataNodes
 from ddq.store.runtime.all_shards import migrate_all
 from ddq.store.runtime.checks import Finding
-from ddq.store.runtime.checks.missing import count_missing_replicas, count_missing_sentinels
+from ddq.store.runtime.checks.queries import attached_replicas, query, query_each
+from ddq.store.runtime.checks.replicas import lagging_replicas
+from ddq.store.runtime.checks.sentinels import SENTINELS_MIN_COUNT, missing_sentinels_count
 from ddq.store.runtime.checks.sick_nodes import survey_store
-from ddq.store.runtime.checks.terms import awaited_nodes
 from ddq.store.runtime.lifecycle import examine_store, is_warning, store_call
 from ddq.store.runtime.open import Store
 from ddq.store.sickness import Sickness
-from ddq.store.topology import Node, SentinelTopology
+from ddq.store.topology import Node, SentinelTopology, Topology, info_fields
+from ddq.store.topology.info import INFO_REPLICATION
 from ddq.telemetry.health import Health
 
 log = logging.getLogger(__name__)
@@ -54,10 +57,10 @@ async def watch_store(
         group.create_task(migrate_all(store), name="ddq migrations")
         group.create_task(store.pool.safety.watch_replicas(), name="ddq safety of replicas")
         if nodes.replicas_count:
-            count = partial(count_missing_replicas, topology, nodes)
+            count = partial(_count_missing_replicas, topology, nodes)
             group.create_task(_watch_nodes(store, "replica", count), name="ddq replicas")
         if topology.kind == "sentinel":
-            count = partial(count_missing_sentinels, topology)
+            count = partial(_count_missing_sentinels, topology)
             group.create_task(_watch_nodes(store, "sentinel", count), name="ddq Sentinels")
         if isinstance(topology, SentinelTopology):
             group.create_task(_watch_terms(store, topology), name="ddq terms")
@@ -178,6 +181,30 @@ async def _watch_nodes(store: Store, kind: str, count: Callable[[float], Awaitab
         await asyncio.sleep(NODES_INTERVAL_S)
 
 
+async def _count_missing_replicas(topology: Topology, nodes: DataNodes, deadline_s: float) -> int:
+    """Return how many configured replicas are not in sync with a master that responds."""
+
+    async def missing(master: Node) -> int:
+        attached = await attached_replicas(topology, master, deadline_s)
+        info = info_fields(await query(topology, master, INFO_REPLICATION, deadline_s))
+        return max(0, nodes.replicas_count - len(attached - lagging_replicas(info)))
+
+    try:
+        masters = await topology.masters(deadline_s)
+    except StoreUnreachable:
+        return nodes.replicas_count
+    counts = await query_each(map(missing, masters))
+    return sum(each if isinstance(each, int) else nodes.replicas_count for each in counts)
+
+
+async def _count_missing_sentinels(topology: Topology, deadline_s: float) -> int:
+    """Return how many Sentinels are down; the minimum number of them if none responds."""
+    try:
+        return missing_sentinels_count(await topology.sentinel_settings(deadline_s))
+    except StoreUnreachable:
+        return SENTINELS_MIN_COUNT
+
+
 async def _watch_sickness(store: Store) -> None:
     """Keep the metric of the sick nodes up to date."""
     known: set[Node] = set()
@@ -199,7 +226,7 @@ async def _watch_terms(store: Store, topology: SentinelTopology) -> None:
     known: set[str] = set()
     while True:
         stamp = topology.terms.stamp if topology.has_terms else None
-        awaited = await awaited_nodes(topology) if stamp else []
+        awaited = await topology.terms.find_awaited() if stamp else []
         known.update(awaited, stamp.members if stamp else ())
         store.metrics.term.set(stamp.term if stamp else 0)
         for node in known:

@@ -16,8 +16,9 @@ from ddq.config_loader import check_settings
 from ddq.errors import DdqError, NotEnoughReplicas, StoreUnreachable, WriteOutcomeUnknown
 from ddq.store.barrier import DataNodes
 from ddq.store.pipeline.runner import Call
+from ddq.store.runtime.binary import StoreStartError
 from ddq.store.runtime.checks import Examination, Finding, examine
-from ddq.store.runtime.embedded import EmbeddedStore, StoreStartError
+from ddq.store.runtime.embedded import EmbeddedStore
 from ddq.store.runtime.open import Store, open_store
 from ddq.store.topology import StoreUrl, StoreUrlError, open_topology, parse_store_url
 from ddq.telemetry.metrics import Metrics

@@ -10,8 +10,7 @@ import pytest
 from chaos.eventually import eventually
 from ddq.node.local.config import NAME
 from ddq.node.terms import disk_probe
-from ddq.node.terms.copy_watch import CopyWatch
-from ddq.node.terms.self_check import SelfCheck
+from ddq.node.terms.self_check import CopyWatch, SelfCheck
 from ddq.node.terms.settings import stored_promise
 from ddq.node.terms.state import read_state
 from ddq.store.sickness import REPORT_SETTING, Sickness

@@ -5,8 +5,7 @@ import contextlib
 import pytest
 
 from ddq.node.local.config import Directives
-from ddq.node.sentinels import Sentinels
-from ddq.node.terms.access import Access
+from ddq.node.terms.access import Access, Sentinels
 from ddq.node.terms.advice import problem
 from ddq.node.terms.choice import Choice
 from ddq.node.terms.membership import group_of

@@ -18,11 +18,6 @@ NO_TERMS = Finding(
 )  # fmt: skip
 
 
-async def awaited_nodes(topology: SentinelTopology) -> list[str]:
-    """Return the data nodes without which the store cannot start a term."""
-    return await topology.terms.find_awaited()
-
-
 async def of_terms(
     topology: SentinelTopology, leader: Node, nodes: DataNodes, deadline_s: float
 ) -> list[Finding]:
@@ -53,7 +48,7 @@ async def of_terms(
                     advisory=True,
                 )
             )  # fmt: skip
-    if awaited := await awaited_nodes(topology):
+    if awaited := await topology.terms.find_awaited():
         findings.append(
             Finding(
                 "the store", f"waits for {listed(awaited)}",
