@@ -16,7 +16,7 @@ from ddq.store.barrier import DataNodes
 from ddq.store.runtime.checks import Examination, examine
 from ddq.store.runtime.checks.queries import query_each
 from ddq.store.runtime.checks.sentinels import of_sentinels
-from ddq.store.topology import Node, SentinelSettings, open_topology, parse_store_url
+from ddq.store.topology import Node, SentinelState, open_topology, parse_store_url
 from tests.cli.conftest import PROGRAM
 
 
@@ -92,12 +92,15 @@ async def test_a_cluster_that_is_set_well_and_each_way_in_which_it_is_not(
     assert (status, "appendonly is no" in said) == (1, True)
 
 
-def of_sentinel(**changed: int) -> SentinelSettings:
+def of_sentinel(**changed: int) -> SentinelState:
     values = {
         "down_after_ms": 1_000, "failover_timeout_ms": 10_000, "quorum": 2,
         "sentinels_count": 3, "config_epoch": 1,
     } | changed  # fmt: skip
-    return SentinelSettings(Node("s", 26379), **values)
+    return SentinelState(
+        Node("s", 26379), **values, run_id="1", master_name="main", master=Node("a", 6379),
+        master_down=False, peers=(), replicas_up=(), replicas_down=(),
+    )  # fmt: skip
 
 
 @pytest.mark.parametrize(
@@ -107,7 +110,7 @@ def of_sentinel(**changed: int) -> SentinelSettings:
         ((of_sentinel(sentinels_count=2),), "2 Sentinels"),
     ],
 )
-def test_sentinels_that_are_set_badly(sentinels: tuple[SentinelSettings, ...], word: str) -> None:
+def test_sentinels_that_are_set_badly(sentinels: tuple[SentinelState, ...], word: str) -> None:
     (finding,) = of_sentinels(sentinels)
     assert (word in finding.found, finding.risk) == (True, True)
     assert of_sentinels((of_sentinel(), of_sentinel(down_after_ms=2_000))) == []

@@ -29,8 +29,8 @@ from ddq.store.runtime.health import watch_store
 from ddq.store.runtime.lifecycle import check_options, examine_store, working_store
 from ddq.store.schema.keys import TOPICS_CONFIRMED
 from ddq.store.schema.records import FORMAT
-from ddq.store.topology import Node, open_topology, parse_store_url
-from ddq.store.topology.sentinel_report import Peer, SentinelState
+from ddq.store.topology import Node, SentinelState, open_topology, parse_store_url
+from ddq.store.topology.base import Peer
 from ddq.telemetry.health import Health
 from ddq.telemetry.metrics import Metrics
 from tests.cli.conftest import PROGRAM

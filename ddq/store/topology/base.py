@@ -48,8 +48,21 @@ class Replica:
 
 
 @dataclass(frozen=True, slots=True)
-class SentinelSettings:
-    """One Sentinel's settings for monitoring the master.
+class Peer:
+    """A Sentinel, as reported by another Sentinel.
+
+    Attributes:
+        down: whether it has not responded for down-after-milliseconds.
+    """
+
+    node: Node
+    run_id: str
+    down: bool
+
+
+@dataclass(frozen=True, slots=True)
+class SentinelState:
+    """One Sentinel's settings for monitoring the master, and the nodes that it sees.
 
     Attributes:
         sentinel: the Sentinel's address.
@@ -68,6 +81,13 @@ class SentinelSettings:
     quorum: int
     sentinels_count: int
     config_epoch: int
+    run_id: str
+    master_name: str
+    master: Node
+    master_down: bool
+    peers: tuple[Peer, ...]
+    replicas_up: tuple[Node, ...]
+    replicas_down: tuple[Node, ...]
 
 
 class Topology(Protocol):
@@ -119,7 +139,7 @@ class Topology(Protocol):
         The result includes the nodes that are down. Use it only to name them in messages.
         """
 
-    async def sentinel_settings(self, deadline_s: float) -> tuple[SentinelSettings, ...]:
+    async def sentinel_settings(self, deadline_s: float) -> tuple[SentinelState, ...]:
         """Return the settings of each Sentinel that responds; empty for other kinds of store.
 
         Raises:

@@ -24,7 +24,7 @@ from ddq.store.topology.base import (
     Listener,
     Redirect,
     Replica,
-    SentinelSettings,
+    SentinelState,
 )
 from ddq.store.topology.cluster_report import ClusterReport, Link, ask_links, ask_node
 from ddq.store.topology.master import MasterConnection, ask_role
@@ -127,7 +127,7 @@ class ClusterTopology:
     async def sentinel_settings(
         self,
         deadline_s: float,  # noqa: ARG002 - see Topology
-    ) -> tuple[SentinelSettings, ...]:
+    ) -> tuple[SentinelState, ...]:
         """See Topology.sentinel_settings."""
         return ()
 

@@ -22,7 +22,7 @@ from redis.asyncio.connection import AbstractConnection
 
 from ddq.errors import DdqError, StoreUnreachable
 from ddq.store.connection import Connection, NotSentError, RedisConnection, Reply
-from ddq.store.topology.base import Listener, Redirect, Replica, SentinelSettings
+from ddq.store.topology.base import Listener, Redirect, Replica, SentinelState
 from ddq.store.topology.leader import Terms, ask_term
 from ddq.store.topology.master import MasterConnection, NotMasterError, ask_role
 from ddq.store.topology.node import Node
@@ -392,7 +392,7 @@ class SentinelTopology:
         for node in known.keys() - self._sentinels.keys():
             self._sentinels[node] = self._connect_sentinel(node)
 
-    async def sentinel_settings(self, deadline_s: float) -> tuple[SentinelSettings, ...]:
+    async def sentinel_settings(self, deadline_s: float) -> tuple[SentinelState, ...]:
         """See Topology.sentinel_settings."""
         views = await self._views(deadline_s)
         return tuple(view.settings for view in views)

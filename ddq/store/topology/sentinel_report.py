@@ -8,36 +8,10 @@ import redis.exceptions
 
 from ddq.config import MS_PER_SECOND
 from ddq.store.connection import Connection, NotSentError, ReplyLostError
-from ddq.store.topology.base import Replica, SentinelSettings
+from ddq.store.topology.base import Peer, Replica, SentinelState
 from ddq.store.topology.info import info_fields
 from ddq.store.topology.node import Node
 from ddq.store.topology.refresh import ANSWER_TIMEOUT_S
-
-
-@dataclass(frozen=True, slots=True)
-class Peer:
-    """A Sentinel, as reported by another Sentinel.
-
-    Attributes:
-        down: whether it has not responded for down-after-milliseconds.
-    """
-
-    node: Node
-    run_id: str
-    down: bool
-
-
-@dataclass(frozen=True, slots=True)
-class SentinelState(SentinelSettings):
-    """A Sentinel's settings, and the nodes that it sees, for the store checks."""
-
-    run_id: str
-    master_name: str
-    master: Node
-    master_down: bool
-    peers: tuple[Peer, ...]
-    replicas_up: tuple[Node, ...]
-    replicas_down: tuple[Node, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +35,7 @@ class SentinelReport:
     run_id: bytes
     master: Node
     epoch: int
-    settings: SentinelSettings
+    settings: SentinelState
     others: tuple[Node, ...]
     replicas: tuple[Replica, ...]
     is_promoting: bool = False

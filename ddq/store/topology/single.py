@@ -17,7 +17,7 @@ from redis.asyncio.connection import AbstractConnection
 
 from ddq.errors import StoreUnreachable
 from ddq.store.connection import Command, Connection, NotSentError, RedisConnection, Reply
-from ddq.store.topology.base import Listener, Redirect, Replica, SentinelSettings
+from ddq.store.topology.base import Listener, Redirect, Replica, SentinelState
 from ddq.store.topology.info import info_fields
 from ddq.store.topology.master import OPEN_TIMEOUT_S, MasterConnection, ask_role
 from ddq.store.topology.node import Node
@@ -100,7 +100,7 @@ class SingleTopology:
     async def sentinel_settings(
         self,
         deadline_s: float,  # noqa: ARG002
-    ) -> tuple[SentinelSettings, ...]:
+    ) -> tuple[SentinelState, ...]:
         """See Topology.sentinel_settings."""
         return ()
 

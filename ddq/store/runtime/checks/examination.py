@@ -49,7 +49,7 @@ from ddq.store.runtime.checks.sick_nodes import (
 )
 from ddq.store.runtime.checks.terms import NO_TERMS, of_terms
 from ddq.store.sickness import Sickness
-from ddq.store.topology import Node, SentinelSettings, SentinelTopology, Topology, info_fields
+from ddq.store.topology import Node, SentinelState, SentinelTopology, Topology, info_fields
 from ddq.store.topology.replica_links import replica_lags_s
 from ddq.store.unsafe_settings import shows_config
 
@@ -93,7 +93,7 @@ async def _examine(
     topology: Topology,
     nodes: DataNodes,
     settings: Settings,
-    sentinels: tuple[SentinelSettings, ...],
+    sentinels: tuple[SentinelState, ...],
     deadline_s: float,
 ) -> Examination:
     silent = topology.silent_sentinels if isinstance(topology, SentinelTopology) else {}
@@ -122,7 +122,7 @@ class _Examiner:
     topology: Topology
     nodes: DataNodes
     settings: Settings
-    sentinels: tuple[SentinelSettings, ...]
+    sentinels: tuple[SentinelState, ...]
     silent_sentinels: Mapping[Node, str]
     masters_count: int
     deadline_s: float

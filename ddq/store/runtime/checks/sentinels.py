@@ -8,15 +8,14 @@ from collections.abc import Set as AbstractSet
 from ddq.store.barrier import DataNodes
 from ddq.store.runtime.checks.findings import Finding, listed
 from ddq.store.runtime.checks.outage import ADVISED_SILENCE_MS, of_silence
-from ddq.store.topology import Node, SentinelSettings
-from ddq.store.topology.sentinel_report import SentinelState
+from ddq.store.topology import Node, SentinelState
 
 FAILOVER_TIMEOUT_MAX_MS = 60_000
 SENTINELS_MIN_COUNT = 3
 _TIMED_OUT = "no answer in time"
 
 
-def of_sentinels(sentinels: tuple[SentinelSettings, ...]) -> list[Finding]:
+def of_sentinels(sentinels: tuple[SentinelState, ...]) -> list[Finding]:
     """Check each Sentinel's timeout, and that it knows enough others."""
     findings = []
     for each in sentinels:
@@ -27,7 +26,7 @@ def of_sentinels(sentinels: tuple[SentinelSettings, ...]) -> list[Finding]:
                     where, f"failover-timeout is {each.failover_timeout_ms} ms",
                     "if a Sentinel dies during its failover, the next failover waits twice that "
                     "long",
-                    f"SENTINEL SET {_name(each)} failover-timeout 10000", risk=True,
+                    f"SENTINEL SET {each.master_name} failover-timeout 10000", risk=True,
                 )
             )  # fmt: skip
         if each.sentinels_count < SENTINELS_MIN_COUNT:
@@ -56,7 +55,7 @@ def of_tilt(tilted: Sequence[Node]) -> list[Finding]:
 
 
 def of_failover(
-    sentinels: Sequence[SentinelSettings],
+    sentinels: Sequence[SentinelState],
     silent: Mapping[Node, str],
     attached: AbstractSet[Node],
     nodes: DataNodes,
@@ -71,7 +70,7 @@ def of_failover(
         attached: the master's replicas.
         sick: the nodes that have a finding of their own, which explains why they seem down.
     """
-    states = _states(sentinels)
+    states = sorted(sentinels, key=lambda each: each.sentinel)
     if not states:
         return []
     missing = _of_missing_peers(states, silent) or _of_silent_addresses(states, silent)
@@ -87,21 +86,20 @@ def of_failover(
     ]
 
 
-def missing_sentinels_count(sentinels: Sequence[SentinelSettings]) -> int:
+def missing_sentinels_count(sentinels: Sequence[SentinelState]) -> int:
     """Return how many Sentinels are missing, given those that responded."""
     known_count = max(SENTINELS_MIN_COUNT, *(each.sentinels_count for each in sentinels))
-    down = {peer.node for each in _states(sentinels) for peer in each.peers if peer.down}
+    down = {peer.node for each in sentinels for peer in each.peers if peer.down}
     return max(known_count - len(sentinels), len(down))
 
 
-def down_nodes(sentinels: Sequence[SentinelSettings]) -> set[Node]:
+def down_nodes(sentinels: Sequence[SentinelState]) -> set[Node]:
     """Return the data nodes that any Sentinel considers down."""
-    states = _states(sentinels)
-    masters = {each.master for each in states if each.master_down}
-    return masters.union(*(each.replicas_down for each in states))
+    masters = {each.master for each in sentinels if each.master_down}
+    return masters.union(*(each.replicas_down for each in sentinels))
 
 
-def of_quorum(sentinels: Sequence[SentinelSettings], missing_count: int) -> list[Finding]:
+def of_quorum(sentinels: Sequence[SentinelState], missing_count: int) -> list[Finding]:
     """Check that each quorum is at least a majority, and less than all Sentinels."""
     count = max(len(sentinels), *(each.sentinels_count for each in sentinels))
     if count < SENTINELS_MIN_COUNT:
@@ -120,7 +118,7 @@ def of_quorum(sentinels: Sequence[SentinelSettings], missing_count: int) -> list
         findings.append(
             Finding(
                 f"Sentinel {each.sentinel}", f"quorum is {each.quorum} of {count} Sentinels", why,
-                f"SENTINEL SET {_name(each)} quorum {count // 2 + 1}", risk=True,
+                f"SENTINEL SET {each.master_name} quorum {count // 2 + 1}", risk=True,
             )
         )  # fmt: skip
     return findings
@@ -220,22 +218,15 @@ def _of_host_name(state: SentinelState) -> list[Finding]:
     ]  # fmt: skip
 
 
-def _states(sentinels: Sequence[SentinelSettings]) -> list[SentinelState]:
-    states = [each for each in sentinels if isinstance(each, SentinelState)]
-    return sorted(states, key=lambda each: each.sentinel)
+def _set_down_after(sentinel: SentinelState, value_ms: int) -> str:
+    return (
+        f"SENTINEL SET {sentinel.master_name} down-after-milliseconds {value_ms} on every Sentinel"
+    )
 
 
-def _name(sentinel: SentinelSettings) -> str:
-    return sentinel.master_name if isinstance(sentinel, SentinelState) else "<master>"
-
-
-def _set_down_after(sentinel: SentinelSettings, value_ms: int) -> str:
-    return f"SENTINEL SET {_name(sentinel)} down-after-milliseconds {value_ms} on every Sentinel"
-
-
-def _reset(sentinel: SentinelSettings) -> str:
+def _reset(sentinel: SentinelState) -> str:
     # A Sentinel forgets all nodes, and learns again only of those that are up.
     return (
-        f"run SENTINEL RESET {_name(sentinel)} on one Sentinel after the other, 30 s apart, while "
-        "all other nodes are up"
+        f"run SENTINEL RESET {sentinel.master_name} on one Sentinel after the other, 30 s apart, "
+        "while all other nodes are up"
     )

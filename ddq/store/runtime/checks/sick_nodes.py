@@ -12,8 +12,7 @@ from ddq.store.barrier import DataNodes
 from ddq.store.runtime.checks.findings import Finding
 from ddq.store.runtime.checks.queries import query, query_each
 from ddq.store.sickness import SETTINGS, Diagnosis, Sickness, blocked_nodes, diagnose, sickness_of
-from ddq.store.topology import Node, SentinelSettings, SentinelTopology, Topology, info_fields
-from ddq.store.topology.sentinel_report import SentinelState
+from ddq.store.topology import Node, SentinelState, SentinelTopology, Topology, info_fields
 
 SURVEY_TIMEOUT_S = 1.0
 """How long a caller that has other results to give waits for a node that hangs."""
@@ -65,14 +64,13 @@ def term_members(topology: Topology) -> set[Node]:
     return set()
 
 
-def monitored_nodes(sentinels: Sequence[SentinelSettings], nodes: DataNodes) -> set[Node]:
+def monitored_nodes(sentinels: Sequence[SentinelState], nodes: DataNodes) -> set[Node]:
     """Return the data nodes that the Sentinels know, without those that are known to be retired."""
     found: set[Node] = set()
     for each in sentinels:
-        if isinstance(each, SentinelState):
-            # A node with a disk error rejects PING, so the Sentinels consider it down.
-            down = (at for at in each.replicas_down if not nodes.unconfigured({(at.host, at.port)}))
-            found.update([each.master], each.replicas_up, down)
+        # A node with a disk error rejects PING, so the Sentinels consider it down.
+        down = (at for at in each.replicas_down if not nodes.unconfigured({(at.host, at.port)}))
+        found.update([each.master], each.replicas_up, down)
     return found
 
 
