@@ -127,6 +127,9 @@ _PYTHON = {
     "the application uses its client correctly: tests/client/test_retry.py": {
         "client/rpc/call": ["_span_s:", "request_max_bytes"],
     },
+    "a whole batch rarely fails without any reply: tests/client/test_batch.py": {
+        "client/rpc/outcome": ["raise_shared_error:"],
+    },
     "the servers ignore no option, and a call raises only ddq's errors; no test is known": {
         "client/rpc/call": ["_end.expired()"],
         "client/rpc/outcome": ["OptionIgnored"],
