@@ -1,4 +1,4 @@
-"""Topics, their settings and statistics as values of the client; see values.py."""
+"""Topics, their settings and statistics as values of the client; see types.py."""
 
 from __future__ import annotations
 
