@@ -121,7 +121,7 @@ class StoreTime:
         if "receipt" in fields:
             items = [reply]
         else:
-            items = reply.results if "results" in fields else getattr(reply, "tasks", ())
+            items = reply.results if "results" in fields else getattr(reply, "tasks", [])
         for item in items:
             receipt = getattr(item, "receipt", None)
             if receipt is not None and receipt.HasField("store_time"):
