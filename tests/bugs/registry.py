@@ -126,7 +126,7 @@ WAITING_BUGS = tuple(
         ("an extra task has a short lease", "and lease_ms >= SHORT_LEASE_MS", ""),
         ("extra tasks use up the limits", "and control.limits == ''", ""),
         ("an extra task is near its deadline", "lease_ms + NEAR_DEADLINE_MS", "NEAR_DEADLINE_MS"),
-        ("the first extra task is not checked", "#granted >= slots", "#granted > slots"),
+        ("the first extra task is not checked", "leased >= slots", "leased > slots"),
         ("a prefetch is held to all bounds", "if not is_extra then return true end", ""),
         ("an expired task ends the extra tasks", "and not is_overdue(t)", ""),
     )

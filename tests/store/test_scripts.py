@@ -102,7 +102,7 @@ def test_lists_that_a_script_unpacks_are_bounded(name: str) -> None:
         # The registry's arguments: a page of names.
         "ARGV", "ARGV, 11",
         # Records that are read together, one entry of the journal, and values of one command.
-        "ids", "entry", "values, from, math.min(from + CHUNK - 1, count",
+        "ids, 1, size", "entry", "values, from, math.min(from + CHUNK - 1, count",
         # The numbers in the result of one item.
         "done, 1, select('#', ...",
     }  # fmt: skip

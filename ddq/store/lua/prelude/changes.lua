@@ -7,7 +7,8 @@
 
 -- Local aliases for globals that are used once per task: Lua looks up a global in a table on every access.
 local ARGV = ARGV
-local pack_bytes, unpack_bytes, byte = struct.pack, struct.unpack, string.byte
+local pack_bytes, unpack_bytes, byte, sub = struct.pack, struct.unpack, string.byte, string.sub
+local pcall, tonumber = pcall, tonumber
 
 -- The Redis type of each of the shard's keys, in the order of KEYS.
 local KEY_TYPES = {
@@ -142,15 +143,16 @@ local function write_changes()
   for _, entry in ipairs(entries) do redis.call('XADD', unpack(entry)) end
   -- Flush the bulk moves first, because any other change of the same task came later.
   if bulk_moves then
-    local ids, times, values = bulk_moves.ids, bulk_moves.scores, {}
-    -- Add the tasks in reverse order, which is faster. Redis stores a small sorted set as a list and searches
-    -- it from the front for the insertion point.
-    for at = #ids, 1, -1 do
-      local count = #values
-      values[count + 1], values[count + 2] = times[at], ids[at]
+    local ids, times, values = bulk_moves.ids, bulk_moves.scores, bulk_moves.records
+    write_values('HSET', bulk_moves.hash, values)
+    -- Reuse the list for ZADD. Add the tasks in reverse order, which is faster: Redis stores a small sorted set
+    -- as a list, and searches it from the front for the insertion point.
+    local last = #values
+    for at = 1, #ids do
+      values[last - 1], values[last] = times[at], ids[at]
+      last = last - 2
     end
     write_values('ZADD', bulk_moves.to, values)
-    write_values('HSET', bulk_moves.hash, bulk_moves.records)
     if bulk_moves.from then
       write_values('ZREM', bulk_moves.from, ids)
       count(bulk_moves.left, -#ids)

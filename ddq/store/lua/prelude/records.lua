@@ -39,51 +39,51 @@ end
 -- Returns a payload record's incarnation, enqueue time, first due time, and whether the task has options.
 -- Returns nil if the record is missing or damaged.
 local function unpack_payload(record)
-  local first = record and byte(record, 1)
-  if not first or first < 128 and first ~= 1 and first ~= 2 then return nil end
-  -- The common record (compact, no headers, shared retry policy) has a fixed 33-byte head, so this length check
-  -- is enough. Other layouts need the full check below.
-  if #record < 33 then return nil end
+  if not record or #record < 33 then return nil end
+  -- Assume the common layout (compact, no headers, shared retry policy), whose head has exactly 33 bytes.
+  local first, enqueued_ms, incarnation, high, wait_ms = unpack_bytes('>BI5I5BI5', record)
   if first < 128 or first >= 191 then
+    if first < 128 and first ~= 1 and first ~= 2 then return nil end
     local head = head_bytes(record)
     if #record < head or #record < head + headers_bytes(record) then return nil end
-  end
-  if first < 128 then
-    local incarnation, enqueued_ms, due_ms = unpack_bytes('>I8I8I8', record, 2)
-    if incarnation > MAX_MS then return nil end
-    return incarnation, enqueued_ms, due_ms, first == 2
+    if first < 128 then
+      local due_ms
+      incarnation, enqueued_ms, due_ms = unpack_bytes('>I8I8I8', record, 2)
+      if incarnation > MAX_MS then return nil end
+      return incarnation, enqueued_ms, due_ms, first == 2
+    end
   end
   local policy = first % 64
   if policy < 63 and #control.policies < (policy + 1) * 28 then return nil end
-  local enqueued_ms, incarnation, high, wait_ms = unpack_bytes('>I5I5BI5', record, 2)
-  if high > 0 then
-    enqueued_ms = enqueued_ms + math.floor(high / 16) * 2 ^ 40
-    incarnation = incarnation + high % 16 * 2 ^ 40
-  end
-  return incarnation, enqueued_ms, enqueued_ms + wait_ms
+  enqueued_ms = enqueued_ms + (high - high % 16) / 16 * 2 ^ 40
+  return incarnation + high % 16 * 2 ^ 40, enqueued_ms, enqueued_ms + wait_ms
 end
 
 -- Returns the content digest from a valid payload record. unpack_payload() leaves it out because each new
 -- string costs an allocation, and most state changes do not need the digest.
 local function digest_of(record)
-  return byte(record, 1) < 128 and record:sub(54, 69) or record:sub(18, 33)
+  return byte(record, 1) < 128 and sub(record, 54, 69) or sub(record, 18, 33)
 end
 
--- Returns the packed retry policy of a valid payload record, from the record itself or from the shard's policy
--- table.
-local function packed_policy(record)
+-- Returns the string that holds a valid payload record's packed retry policy, and the policy's position in it.
+-- The string is the record itself or the shard's policy table.
+local function locate_policy(record)
   local first = byte(record, 1)
-  if first < 128 then return record:sub(26, 53) end
-  local at = first % 64 * POLICY_BYTES
-  return at == OWN_POLICY * POLICY_BYTES and record:sub(34, 61)
-    or control.policies:sub(at + 1, at + POLICY_BYTES)
+  if first < 128 then return record, 26 end
+  if first % 64 == OWN_POLICY then return record, 34 end
+  return control.policies, first % 64 * POLICY_BYTES + 1
+end
+
+local function packed_policy(record)
+  local source, at = locate_policy(record)
+  return sub(source, at, at + POLICY_BYTES - 1)
 end
 
 -- Returns a task's retry policy as a table of numbers.
 local function policy_of(t)
   local p = {}
   p.max_attempts, p.initial_backoff_ms, p.max_backoff_ms, p.multiplier_milli, p.jitter_milli =
-    unpack_bytes('>I4I8I8I4I4', packed_policy(t.record))
+    unpack_bytes('>I4I8I8I4I4', locate_policy(t.record))
   return p
 end
 
@@ -126,9 +126,9 @@ local function pack_payload(incarnation, enqueued_ms, due_ms, head, digest, cont
       code, code_tail = code + 64, code_tail .. headers_length
     end
   end
-  local high = math.floor(enqueued_ms / 2 ^ 40) * 16 + math.floor(incarnation / 2 ^ 40)
-  return pack_bytes('>BI5I5BI5', code, enqueued_ms % 2 ^ 40, incarnation % 2 ^ 40, high, wait_ms)
-    .. digest .. code_tail .. content
+  local low_ms, low_incarnation = enqueued_ms % 2 ^ 40, incarnation % 2 ^ 40
+  local high = ((enqueued_ms - low_ms) * 16 + (incarnation - low_incarnation)) / 2 ^ 40
+  return pack_bytes('>BI5I5BI5', code, low_ms, low_incarnation, high, wait_ms) .. digest .. code_tail .. content
 end
 
 -- Builds the payload record of a task with options. `extra` has the packed options, the deadline_ms and, for a
@@ -150,13 +150,14 @@ end
 
 local function pack_state(t)
   -- Store the content digest only after the task's payload record, which also has it, is deleted.
-  local digest = HELD[t.state] and '' or task_digest(t)
+  local is_held = HELD[t.state]
+  local digest = is_held and '' or task_digest(t)
+  local token, settled_token, request_id, last_error = t.token, t.settled_token, t.request_id, t.last_error
   local record = pack_bytes(STATE_RECORD, RECORD, t.state, t.revision,
     t.incarnation, t.promotion, t.attempt, t.run, t.due_ms, t.updated_ms, t.verdict,
-    #t.token, t.token, #t.settled_token, t.settled_token, #digest, digest,
-    #t.request_id, t.request_id, #t.last_error, t.last_error)
+    #token, token, #settled_token, settled_token, #digest, digest, #request_id, request_id, #last_error, last_error)
   -- The snooze count, deadline and snooze reason are optional fields at the end of the record.
-  if HELD[t.state] and (t.deadline_ms > 0 or t.snooze_reason ~= '') then
+  if is_held and (t.deadline_ms > 0 or t.snooze_reason ~= '') then
     return record .. pack_bytes('>I4I8', t.snoozes, t.deadline_ms) .. t.snooze_reason
   end
   if t.snoozes == 0 then return record end
@@ -172,8 +173,9 @@ local function unpack_state(t, record)
     pcall(unpack_bytes, STATE_RECORD, record)
   if not whole or form ~= RECORD or not NAME[t.state] then return nil end
   if t.revision > MAX_MS or t.incarnation > MAX_MS then return nil end
-  t.snoozes = #record >= at + 3 and unpack_bytes('>I4', record, at) or 0
-  t.deadline_ms, t.snooze_reason = 0, ''
+  t.snoozes, t.deadline_ms, t.snooze_reason = 0, 0, ''
+  if #record < at + 3 then return t end
+  t.snoozes = unpack_bytes('>I4', record, at)
   if #record >= at + 11 then
     t.deadline_ms, t.snooze_reason = unpack_bytes('>I8', record, at + 4), record:sub(at + 12)
     if t.deadline_ms > MAX_MS then return nil end
@@ -207,27 +209,32 @@ local AHEAD, LARGE_BYTES = 16, 16384
 local cached_payloads, cached_states = hashes[K.payloads], hashes[K.states]
 local ahead = 1
 local loaded_bytes = 0
+local group = {}   -- the list of ids that every call of read_records() reuses
 
 -- Caches the payload and state records of the id at list[first] and of the next few ids, which are `width`
 -- apart.
 local function read_records(list, first, width)
-  local payloads, states = hashes[K.payloads], hashes[K.states]
-  local ids = {}
+  local payloads, states, ids, size = cached_payloads, cached_states, group, 0
   for at = first, math.min(#list, first + (ahead - 1) * width), width do
-    if payloads[list[at]] == nil then ids[#ids + 1] = list[at] end
+    local id = list[at]
+    if payloads[id] == nil then
+      size = size + 1
+      ids[size] = id
+    end
   end
-  local payload_records = read('HMGET', K.payloads, unpack(ids))
-  local state_records = read('HMGET', K.states, unpack(ids))
-  local largest_bytes = 0
-  for i, id in ipairs(ids) do
-    local payload, state = payload_records[i], state_records[i]
+  local payload_records = read('HMGET', K.payloads, unpack(ids, 1, size))
+  local state_records = read('HMGET', K.states, unpack(ids, 1, size))
+  local total_bytes, largest_bytes = 0, 0
+  for i = 1, size do
+    local id, payload, state = ids[i], payload_records[i], state_records[i]
     payloads[id] = payload
     -- Keep a cached state record, which may be a buffered write that is newer than the stored record.
     if states[id] == nil then states[id] = state end
-    local bytes = (payload and #payload or 0) + (state and #state or 0)
-    loaded_bytes = loaded_bytes + bytes
+    local bytes = #(payload or '') + #(state or '')
+    total_bytes = total_bytes + bytes
     if bytes > largest_bytes then largest_bytes = bytes end
   end
+  loaded_bytes = loaded_bytes + total_bytes
   ahead = largest_bytes > LARGE_BYTES and 1 or AHEAD
 end
 

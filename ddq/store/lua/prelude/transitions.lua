@@ -46,17 +46,19 @@ local function place_in_bulk(id, from, to, score, hash, record)
   if not moves then
     moves = {
       from = from and INDEX[from], to = INDEX[to], hash = hash, ends = not HELD[to],
-      left = from and NAME[from], entered = NAME[to], ids = {}, scores = {}, records = {},
+      left = from and NAME[from], entered = NAME[to], size = 0, ids = {}, scores = {}, records = {},
     }
     bulk_moves, changed = moves, true
     control.lineage = CALL.lineage
   end
-  local ids, records = moves.ids, moves.records
-  local last = #ids
-  ids[last + 1], moves.scores[last + 1] = id, score
-  records[2 * last + 1], records[2 * last + 2] = id, record
+  local size, records = moves.size + 1, moves.records
+  moves.size = size
+  moves.ids[size] = id
+  moves.scores[size] = score
+  records[2 * size - 1] = id
+  records[2 * size] = record
   hashes[hash][id] = record
-  if moves.ends then hashes[K.payloads][id] = false end
+  if moves.ends then cached_payloads[id] = false end
 end
 
 -- Moves a task to state `to`, and updates its indexes, the counters, its state record and the journal together.
@@ -67,17 +69,18 @@ local function transition(op, t, to, score, in_bulk)
   if control.max_bytes > 0 and HELD[from] and not HELD[to] then
     count('bytes', -counted_bytes(t.id, t.incarnation))
   end
-  if t.options ~= '' then index_options(t.id, t.options, t.deadline_ms, from, to) end
-  if control.has_key_limits == 1 and t.options ~= '' then score = key_slots().update(t, from, to, score) end
+  if t.options ~= '' then
+    index_options(t.id, t.options, t.deadline_ms, from, to)
+    if control.has_key_limits == 1 then score = key_slots().update(t, from, to, score) end
+  end
   if to > LEASED and from <= LEASED and now < control.awaited_until_ms then
     -- The same hash as id_hash() in ddq/store/hints.py.
     done_hashes = done_hashes or {}
     done_hashes[#done_hashes + 1] = redis.sha1hex(id_text(t.id)):sub(1, 8)
   end
-  control.sequence = control.sequence + 1
-  t.state, t.cut_from = to, false
-  t.revision = control.sequence
-  t.updated_ms = now
+  local revision = control.sequence + 1
+  control.sequence = revision
+  t.state, t.cut_from, t.revision, t.updated_ms = to, false, revision, now
   -- A finished task loses its payload. Its state record stays as a tombstone, which is enough to reply correctly
   -- to a late cancel or a retried request.
   if not HELD[to] then

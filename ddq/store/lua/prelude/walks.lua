@@ -3,7 +3,7 @@
 
 -- Calls answer(id, at) for each item of a batch, in order, and stops early at the script's read limit. The
 -- items start at ARGV[first]. Each has `width` arguments and begins with a task id at ARGV[at], whose records
--- are already cached. `answer` returns up to five values. Returns one flat list: the number of values per item,
+-- are already cached. `answer` returns up to five values, equally many for each item. Returns one flat list: the number of values per item,
 -- then the values.
 local function each_item(first, width, answer)
   local results, count = { 0 }, 1
@@ -12,12 +12,13 @@ local function each_item(first, width, answer)
     -- Keep the results flat: for Redis, encoding a nested table in the reply costs more than processing the
     -- task.
     local status, a, b, c, d = answer(ARGV[at], at)
-    results[count + 1], count = status, count + 1
-    if a then results[count + 1], count = a, count + 1 end
-    if b then results[count + 1], count = b, count + 1 end
-    if c then results[count + 1], count = c, count + 1 end
-    if d then results[count + 1], count = d, count + 1 end
-    results[1] = d and 5 or c and 4 or b and 3 or a and 2 or 1
+    if count == 1 then results[1] = d and 5 or c and 4 or b and 3 or a and 2 or 1 end
+    results[count + 1] = status
+    if a then results[count + 2] = a end
+    if b then results[count + 3] = b end
+    if c then results[count + 4] = c end
+    if d then results[count + 5] = d end
+    count = count + results[1]
   end
   return results
 end
