@@ -82,7 +82,7 @@ def test_a_mutation_changes_something_while_it_is_applied() -> None:
             task.TopicSettings().retry_policy.initial_backoff_ms,
             Visitor._acquire,
             Scheduler._work,
-            vars(runner)["DurabilityLevel"],
+            vars(runner)["durability_level"],
             ReadyNotifier.notify,
             Retrieval.retrieve,
             vars(runner)["Receipt"],
