@@ -18,12 +18,11 @@ from chaos.simulation.machine.network import End, Network
 from ddq.client import Client
 from ddq.errors import DdqError, Unimplemented
 from ddq.server.overload.admission import Admission
-from ddq.server.overload.slow_clients import Transfers
 from ddq.server.services.admin import AdminService
 from ddq.server.services.queue import QueueService
 from ddq.server.status import HandlerFailedError, to_status
+from ddq.server.transport.dispatch import Multiplexer
 from ddq.server.transport.handler import STREAM_CALLS, CallFactory, servicer
-from ddq.server.transport.multiplex import Multiplexer
 from ddq.store.runtime.open import Store
 from ddq.telemetry.health import Health
 from ddq.v1 import delay_queue_admin_service_pb2 as admin_pb
@@ -75,8 +74,7 @@ class _Server:
         methods: Any = {name: partial(self._dispatch, name) for name in self._handlers}
         admin = AdminService(store, service.workers)
         self._handlers |= vars(servicer(admin, DelayQueueAdminServiceServicer, calls))
-        transfers = Transfers(settings, store.metrics, lambda _: None)
-        admission = Admission(settings, store.metrics, None, transfers)
+        admission = Admission(settings, store.metrics)
         self._multiplexer = Multiplexer(methods, admission)
 
     def accept(self, end: End) -> None:

@@ -20,7 +20,6 @@ from ddq.server.delivery.notifier import ReadyNotifier
 from ddq.server.overload.admission import Admission, known_waiting_calls
 from ddq.server.overload.connections import Connections
 from ddq.server.overload.shedding import UnknownMethods
-from ddq.server.overload.slow_clients import Transfers
 from ddq.server.services.admin import AdminService
 from ddq.server.services.queue import QueueService
 from ddq.server.throttled_log import quiet_grpc
@@ -225,8 +224,7 @@ def _make_server(
 ) -> Registrar:
     allow_connections(store.settings.connections_max_count)
     server = grpc.aio.server(options=grpc_options(store.settings, shares_port=options.shares_port))
-    transfers = Transfers(store.settings, store.metrics, close_connections)
-    admission = Admission(store.settings, store.metrics, known_waiting_calls(), transfers)
+    admission = Admission(store.settings, store.metrics, known_waiting_calls(), close_connections)
     connections.calls_count = admission.calls_count
     running = RunningCalls()
     made = Registrar(

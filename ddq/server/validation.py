@@ -245,7 +245,7 @@ def timestamp_ms(problems: Problems, value: Timestamp, field: str) -> int:
             "expected a time in the years 1 to 9999",
         )
         return 0
-    return max(0, seconds * 1_000 - -nanos // _NANOS_PER_MS)
+    return seconds * 1_000 - -nanos // _NANOS_PER_MS if seconds >= 0 else 0
 
 
 def schedule(

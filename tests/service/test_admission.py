@@ -10,10 +10,9 @@ import grpc
 import pytest
 
 from ddq.config import Settings
-from ddq.server.overload.admission import PAUSE_MAX_S, QUIET_S, Admission
+from ddq.server.overload.admission import PAUSE_MAX_S, QUIET_S, Admission, Transfers, this_task
 from ddq.server.overload.backlog import SAMPLE_S, Backlog, Channelz
 from ddq.server.overload.shedding import UnknownMethods
-from ddq.server.overload.slow_clients import Transfers
 from ddq.telemetry.metrics import null_metrics
 from tests.stateful.virtual import run_virtually
 
@@ -40,8 +39,7 @@ class World:
         self.now_s = 100.0
         self.waiting = Backlog(cast("Channelz", self.counts), lambda: self.now_s)
         settings = settings or Settings()
-        transfers = Transfers(settings, null_metrics(), lambda _: None)
-        self.admission = Admission(settings, null_metrics(), self.waiting, transfers)
+        self.admission = Admission(settings, null_metrics(), self.waiting)
 
     def arrive(self, count: int) -> None:
         self.counts.started += count
@@ -60,7 +58,7 @@ class World:
         async def call() -> bool:
             admitted = self.admission.admit(name, multiplexed=carried) is None
             if carried:
-                self.admission.multiplexed_ended()
+                self.admission.ended(this_task(), multiplexed=True)
             return admitted
 
         admitted = await asyncio.create_task(call())

@@ -15,8 +15,7 @@ from google.rpc import code_pb2, error_details_pb2, status_pb2
 from chaos.eventually import eventually
 from ddq.config import Settings
 from ddq.server.overload.admission import Admission
-from ddq.server.overload.slow_clients import Transfers
-from ddq.server.transport.multiplex import Multiplexer
+from ddq.server.transport.dispatch import Multiplexer
 from ddq.telemetry.metrics import null_metrics
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2
@@ -152,8 +151,7 @@ async def test_a_request_is_not_kept_while_its_response_waits() -> None:
 
     kept: list[weakref.ref[Request]] = []
     context = SimpleNamespace(write=write, peer=lambda: "ipv4:127.0.0.1:1")
-    transfers = Transfers(Settings(), null_metrics(), lambda _: None)
-    admission = Admission(Settings(), null_metrics(), None, transfers)
+    admission = Admission(Settings(), null_metrics())
     serving = asyncio.create_task(
         Multiplexer({"Enqueue": method}, admission).serve(requests(), context)
     )

@@ -13,7 +13,6 @@ import pytest
 
 from ddq.config import Settings
 from ddq.server.overload.admission import Admission
-from ddq.server.overload.slow_clients import Transfers
 from ddq.server.transport.dispatch import Method, Registrar
 from ddq.server.transport.handler import RunningCalls
 from ddq.server.transport.shutdown import LINGER_S, SETTLE_MAX_S, drain, uninterrupted
@@ -53,8 +52,7 @@ class Context:
 
 
 async def serve(calls, context, handle):
-    transfers = Transfers(Settings(), null_metrics(), lambda _: None)
-    registrar = Registrar(None, Admission(Settings(), null_metrics(), None, transfers), calls=calls)
+    registrar = Registrar(None, Admission(Settings(), null_metrics()), calls=calls)
     handler = grpc.unary_unary_rpc_method_handler(lambda *_: handle(), pb.AckRequest.FromString)
     method = Method(registrar, "ddq.v1.DelayQueueService", "Ack", handler)
     with contextlib.suppress(grpc.aio.AbortError):

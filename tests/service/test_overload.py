@@ -17,9 +17,8 @@ from chaos.eventually import eventually
 from ddq.config import Settings
 from ddq.errors import Overloaded
 from ddq.server.overload import grpc_internals, shedding
-from ddq.server.overload.admission import Admission
+from ddq.server.overload.admission import Admission, this_task
 from ddq.server.overload.backlog import Channelz
-from ddq.server.overload.slow_clients import this_task
 from ddq.v1 import delay_queue_admin_service_pb2 as admin
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import delay_queue_service_pb2_grpc as queue_grpc

@@ -14,7 +14,6 @@ from google.rpc import error_details_pb2, status_pb2
 
 from ddq.server.delivery.notifier import ReadyNotifier
 from ddq.server.overload.admission import Admission
-from ddq.server.overload.slow_clients import Transfers
 from ddq.server.services.queue import QueueService
 from ddq.server.transport.dispatch import Registrar
 from ddq.server.transport.handler import CallFactory, servicer
@@ -56,8 +55,7 @@ class ServedShard(RealShard):
         service = QueueService(self.store, ReadyNotifier(self.store.hints))
         base = delay_queue_service_pb2_grpc.DelayQueueServiceServicer
         adapted = servicer(service, base, CallFactory(self.store.settings, self.clock))
-        transfers = Transfers(self.store.settings, self.store.metrics, lambda _: None)
-        admission = Admission(self.store.settings, self.store.metrics, None, transfers)
+        admission = Admission(self.store.settings, self.store.metrics)
         registrar: Any = Registrar(self._server, admission)
         delay_queue_service_pb2_grpc.add_DelayQueueServiceServicer_to_server(adapted, registrar)
         address = f"unix:{socket}.grpc"

@@ -1,9 +1,12 @@
 """Admission control: rejects calls beyond the server's limits instead of queueing them.
 
-A call is judged when gRPC hands it over, before its request is read, so that a rejection costs a
-fraction of a call. What ends or prolongs attempts has half as much room again as new work: an
-``Ack`` that is refused costs a second delivery, an ``Enqueue`` that is refused costs nothing. Only
-new work is rejected because of the time that calls wait, since that delays all that came before.
+A call is checked when gRPC hands it over, before its request is read, so a rejection is cheap.
+Calls that settle or extend leases have 1.5 times the limits of new work: a rejected Ack costs a
+second delivery, and a rejected Enqueue costs nothing. Only new work is rejected because of the
+queueing time, since accepting it would delay the work that was accepted before.
+
+A client that neither sends nor reads would keep its slot and its memory forever. So a call whose
+request arrives too late is aborted, and a connection that does not read a reply in time is closed.
 """
 
 from __future__ import annotations
@@ -11,12 +14,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from typing import Any
+from dataclasses import dataclass
+from typing import Any, cast
 
 from ddq.config import MS_PER_SECOND, Settings
 from ddq.errors import Overloaded
 from ddq.server.overload.backlog import Backlog, Channelz
-from ddq.server.overload.slow_clients import Transfers, this_task
 from ddq.server.throttled_log import ThrottledLog
 from ddq.telemetry.metrics import Metrics
 
@@ -27,50 +30,53 @@ FINISHING = frozenset(
     for form in ("", "Batch")
     for name in ("Ack", "Nack", "Extend", "Release", "Snooze", "Cancel", "RunAgain")
 )
-"""RPCs that end or prolong what has been accepted."""
+"""RPCs that settle or extend accepted work."""
 DELIVERING = frozenset({"Retrieve", "StreamRetrieve", "StreamCalls", "ReportWorker"})
-"""RPCs that deliver what has been accepted, the stream on which clients finish it, and the report
-without which a worker would be listed as gone."""
+"""RPCs that deliver accepted work, the stream on which clients settle it, and the report without
+which a worker would be listed as gone."""
 ALWAYS = frozenset({"Check"})
-"""RPCs that no overload refuses: an overloaded server is not one that is down."""
+"""RPCs that are never rejected: an overloaded server must not appear to be down."""
 PUBLIC = frozenset({"Check", "List", "Watch"})
-"""RPCs of the health, which need no token. They have room of their own: a client without a
-token cannot take that of the others."""
+"""The health RPCs, which need no token. They have a separate limit, so that a client without a
+token cannot use up the slots of other calls."""
 FINISHING_FACTOR = 1.5
-"""The room of FINISHING, as a multiple of that of the others."""
+"""The limits of FINISHING, as a multiple of the limits of other calls."""
 RELIEF_SHARE = 0.5
 """After the backlog has exceeded its limit, calls are rejected until the backlog has shrunk to this
 share of the limit."""
 HARD_LIMIT_FACTOR = 2
-"""gRPC itself ends calls with CANCELLED while so many times the limit wait."""
+"""gRPC itself cancels calls while the backlog exceeds this multiple of its limit."""
 QUIET_S = 0.03
-"""If no call arrives for so long, none is on its way from clients that wait for their replies."""
+"""If no call arrives for this long, clients that wait for their replies have none in transit."""
 PAUSE_MAX_S = 0.25
-"""Longest time for which a server that stops waits for such a pause."""
+"""The longest time that a stopping server waits for such a pause."""
 REFUSAL_KEPT_S = 0.1
-"""Calls that are refused since others wait get the same error for so long. An error of its own took
-a third of the time of each refusal, and a server accepts only what its refusals leave time for."""
+"""Calls that are rejected because of the backlog share one error for this long. Building an error
+takes a third of a rejection's time, which an overloaded server needs for accepted calls."""
+STALL_CHECK_S = 1.0
+
+this_task = cast("Callable[[], asyncio.Task[Any]]", asyncio.current_task)
+"""Return the task that handles the current call."""
 
 
 class Admission:
     """Counts the calls of one server, and rejects those that are beyond its limits.
 
     Args:
-        waiting: the calls that gRPC has not handed over; None: they are not known.
-        transfers: the requests and replies of these calls.
+        waiting: the calls that gRPC has not handed over; None if they are unknown.
+        close_connections: closes the connections of clients such as ``ipv4:127.0.0.1:40000``.
 
     Attributes:
-        transfers: likewise.
-        on_too_many_waiting: is given the name of an RPC whose call was rejected because too many
-            calls wait.
+        transfers: the requests and replies in transit.
+        on_too_many_waiting: called with the RPC's name when a call is rejected for the backlog.
     """
 
     def __init__(
         self,
         settings: Settings,
         metrics: Metrics,
-        waiting: Backlog | None,
-        transfers: Transfers,
+        waiting: Backlog | None = None,
+        close_connections: Callable[[set[str]], None] = lambda _: None,
     ) -> None:
         self._waiting = waiting
         self._metrics = metrics
@@ -82,7 +88,7 @@ class Admission:
         self._connection_max_count = settings.connection_calls_max_count
         # A client needs one Watch for its connection.
         self._public_max_count = settings.connections_max_count
-        self.transfers = transfers
+        self.transfers = Transfers(settings, metrics, close_connections)
         self.on_too_many_waiting: Callable[[str], None] = lambda _: None
         self._arrived_count = 0
         self._previous: asyncio.Task[Any] | None = None
@@ -103,20 +109,18 @@ class Admission:
 
         Args:
             name: of the RPC.
-            multiplexed: it came on StreamCalls; ``multiplexed_ended`` has to follow.
+            multiplexed: the call is a message of StreamCalls, and the caller has to call ``ended``.
         """
-        task = this_task()
-        self.transfers.begin(task)
         if name in PUBLIC:
             self._public_count += 1
-            task.add_done_callback(self._public_ended)
         else:
             self._running_count += 1
-            if multiplexed:
-                self._multiplexed_count += 1
-            else:
-                task.add_done_callback(self._ended)
-        if not multiplexed:
+        if multiplexed:
+            self._multiplexed_count += 1
+        else:
+            task = this_task()
+            self.transfers.begin(task)
+            task.add_done_callback(self._public_ended if name in PUBLIC else self.ended)
             # With a backlog, gRPC hands over the next call before the previous one has finished.
             self.handed_over(alone=self._previous is not None and self._previous.done())
             self._previous = task
@@ -167,18 +171,15 @@ class Admission:
             elif self._arrived_count == before or past_s >= PAUSE_MAX_S:
                 return
 
-    def _ended(self, task: asyncio.Task[Any]) -> None:
+    def ended(self, task: asyncio.Task[Any], *, multiplexed: bool = False) -> None:
+        """Release the slot that ``admit`` took for a task's call."""
         self._running_count -= 1
+        self._multiplexed_count -= multiplexed
         self.transfers.end(task)
 
     def _public_ended(self, task: asyncio.Task[Any]) -> None:
         self._public_count -= 1
         self.transfers.end(task)
-
-    def multiplexed_ended(self) -> None:
-        """Release the slot of the current task's multiplexed call."""
-        self._multiplexed_count -= 1
-        self._ended(this_task())
 
     def _should_shed(self, name: str, waiting: Backlog) -> bool:
         """Return whether the backlog is too long for a call of this RPC."""
@@ -186,7 +187,7 @@ class Admission:
         if not (waiting.count and self._exceeds(waiting, factor)):
             self._too_many_wait = False
             return False
-        # It costs more than the count, which may be too high.
+        # The count may include calls that have expired. A recount is exact, but costs more.
         waiting.recount(self._handed_over_count)
         self._too_many_wait = self._exceeds(waiting, factor)
         if name in FINISHING or name in DELIVERING:
@@ -226,7 +227,7 @@ class Admission:
     # While it runs ----------------------------------------------------------------------------
 
     def enter(self, name: str, peer: str) -> Overloaded | None:
-        """Count a call for its connection, until ``leave``; an error if that has too many.
+        """Count a call for its connection, until ``leave``; return an error at the limit.
 
         Args:
             name: of the RPC.
@@ -254,11 +255,11 @@ class Admission:
             del self._connection_counts[peer]
 
     def reserve_bytes(self, name: str, size_bytes: int) -> Overloaded | None:
-        """Count the bytes of a request, until ``leave``; an error if there is no room for it.
+        """Count the bytes of a request, until ``leave``; return an error at the limit.
 
         Args:
             name: of the RPC.
-            size_bytes: of the request. One that is alone is accepted whatever its size.
+            size_bytes: of the request. The only request in flight is accepted at any size.
         """
         held = self._running_bytes + self.transfers.size_bytes
         most = self._running_max_bytes * (FINISHING_FACTOR if name in FINISHING else 1.0)
@@ -281,3 +282,99 @@ def known_waiting_calls() -> Backlog | None:
             "with CANCELLED instead of OVERLOADED"
         )
         return None
+
+
+@dataclass(eq=False, slots=True)
+class _Transfer:
+    """A request or reply in transit.
+
+    Attributes:
+        since_s: when it began, in the event loop's time.
+        peer: the client that has to read a reply; None for a request.
+        size_bytes: of a reply.
+        ended: it has timed out, and its call has not noticed yet.
+    """
+
+    since_s: float
+    peer: str | None = None
+    size_bytes: int = 0
+    ended: bool = False
+
+
+class Transfers:
+    """Tracks the request or reply in transit of each call.
+
+    Attributes:
+        size_bytes: of all replies that clients have not read yet.
+    """
+
+    def __init__(
+        self, settings: Settings, metrics: Metrics, close_connections: Callable[[set[str]], None]
+    ) -> None:
+        self._metrics = metrics
+        self._log = ThrottledLog(log)
+        self._close_connections = close_connections
+        self._timeout_s = settings.transfer_timeout_ms / MS_PER_SECOND
+        # In the order of the times at which they began.
+        self._transfers: dict[asyncio.Task[Any], _Transfer] = {}
+        self._stalled: set[asyncio.Task[Any]] = set()
+        self._loop = asyncio.get_running_loop()
+        self.size_bytes = 0
+
+    def begin(self, task: asyncio.Task[Any]) -> None:
+        """Start the timeout for a call's request."""
+        self._transfers[task] = _Transfer(self._loop.time())
+
+    def received(self) -> None:
+        """Stop the timeout for the current task's request."""
+        self._transfers.pop(this_task(), None)
+
+    def sending(self, peer: str, size_bytes: int = 0) -> None:
+        """Start the timeout of the current task's reply, and count its bytes until ``end``."""
+        task = this_task()
+        before = self._transfers.pop(task, None)
+        self.size_bytes += size_bytes - (before.size_bytes if before else 0)
+        self._transfers[task] = _Transfer(self._loop.time(), peer, size_bytes)
+
+    def end(self, task: asyncio.Task[Any]) -> None:
+        """Forget the transfer of a task."""
+        self._stalled.discard(task)
+        transfer = self._transfers.pop(task, None)
+        if transfer is not None:
+            self.size_bytes -= transfer.size_bytes
+
+    def is_stalled(self) -> bool:
+        """Return whether the current task was cancelled because its request has not arrived."""
+        task = this_task()
+        if task not in self._stalled:
+            return False
+        self._stalled.remove(task)
+        task.uncancel()
+        return True
+
+    async def end_stalled(self) -> None:
+        """Abort calls whose request or reply takes too long, until cancelled."""
+        while True:
+            await asyncio.sleep(min(STALL_CHECK_S, self._timeout_s / 2))
+            latest_s = self._loop.time() - self._timeout_s
+            peers: set[str] = set()
+            for task, transfer in [*self._transfers.items()]:
+                if transfer.since_s > latest_s:
+                    break
+                if transfer.ended:
+                    continue
+                transfer.ended = True
+                self._metrics.calls_stalled.inc()
+                self._log.warning(
+                    "stalled",
+                    "aborted a call because the client did not send its request or read the "
+                    "response within %(timeout_s)g s",
+                    {"timeout_s": self._timeout_s},
+                )
+                if transfer.peer is None:
+                    self._stalled.add(task)
+                    task.cancel()
+                else:
+                    peers.add(transfer.peer)
+            if peers:
+                self._close_connections(peers)

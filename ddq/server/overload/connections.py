@@ -34,6 +34,7 @@ class Connections:
 
     Attributes:
         calls_count: returns the calls in flight on a connection, given the client's end of it.
+        is_short: other connections have left the held calls well above their share.
     """
 
     def __init__(self, settings: Settings, metrics: Metrics | None = None) -> None:
@@ -42,16 +43,12 @@ class Connections:
         self._log = ThrottledLog(log)
         self._held_count = 0
         self._other_count = 0
+        self.is_short = False
         self.calls_count: Callable[[str], int] = lambda _: 0
 
     def is_shared(self, peer: str) -> bool:
         """Return whether the current call's connection carries another call too."""
         return self.calls_count(peer) > 1
-
-    @property
-    def is_short(self) -> bool:
-        """Return whether other connections have left the held calls well above their share."""
-        return self._held_count > RECALL_SHARE * (self._max_count - self._other_count)
 
     @contextmanager
     def holding(self, peer: str) -> Iterator[bool]:
@@ -67,6 +64,7 @@ class Connections:
             yield is_shared or takes_one
         finally:
             self._held_count -= takes_one
+            self._note_shortage()
 
     async def watch(self, open_count: Callable[[], int]) -> None:
         """Count the connections with ``open_count``, until cancelled."""
@@ -80,6 +78,7 @@ class Connections:
     def record(self, count: int, span_s: float) -> None:
         """Note the number of open connections, which stands for the last ``span_s`` seconds."""
         self._other_count = max(0, count - self._held_count)
+        self._note_shortage()
         self._metrics.connections.set(count)
         if count >= self._max_count:
             self._metrics.connections_full.inc(span_s)
@@ -91,3 +90,6 @@ class Connections:
                 "connection",
                 {"connections_max_count": self._max_count},
             )
+
+    def _note_shortage(self) -> None:
+        self.is_short = self._held_count > RECALL_SHARE * (self._max_count - self._other_count)

@@ -10,6 +10,8 @@ import dataclasses
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
+from google.protobuf.duration_pb2 import Duration
+
 from ddq.config import DEFAULTS, LIMITS
 from ddq.entropy import Clock, Entropy, uuid7
 from ddq.errors import InvalidArgument
@@ -27,7 +29,7 @@ from ddq.store.schema.types import (
     Settlement,
     SnoozeItem,
 )
-from ddq.task import NO_OVERRIDES, NewTask, OnConflict, RetryOverrides, Schedule, drop_cause_of
+from ddq.task import NO_OVERRIDES, NewTask, OnConflict, RetryOverrides, drop_cause_of
 from ddq.task_options import EXPIRE_AFTER
 from ddq.tracing import TRACE_HEADERS
 from ddq.v1 import delay_queue_service_pb2 as pb
@@ -204,13 +206,12 @@ class _Request:
     """The values that the tasks of one request share.
 
     Attributes:
-        schedules, policies: the valid ones so far, by their serialized form. Most tasks of a batch
-            have the same, so each is decoded once.
+        policies: the valid retry policies so far, by their serialized form. Most tasks of a batch
+            have the same one, so it is decoded once.
     """
 
     topic: bytes
     now_ms: int
-    schedules: dict[_SentSchedule, Schedule] = dataclasses.field(default_factory=dict)
     policies: dict[bytes, RetryOverrides] = dataclasses.field(default_factory=dict)
 
 
@@ -284,12 +285,20 @@ class TaskReader:
         values = check.options(problems, spec)
         payload = check.payload(problems, spec.payload)
         headers = check.headers(problems, given) if (given := spec.headers) else {}
-        schedule, sent = _schedule(problems, spec, request)
+        schedule = check.schedule(problems, spec, request.now_ms)
         problems.path.pop()
         options = digest = b""
         # An invalid task needs no digest, and hashing an oversized one could take seconds.
         if not problems.count:
-            options, sent = pack_options(values) if values else b"", requested or sent
+            options = pack_options(values) if values else b""
+            if requested is not None:
+                sent = b"delay", requested.SerializeToString()
+            elif schedule.absolute:
+                sent = b"due_time", spec.due_time.SerializeToString()
+            elif schedule.value_ms or spec.HasField("delay"):
+                sent = b"delay", spec.delay.SerializeToString()
+            else:
+                sent = _NO_SCHEDULE
             digest = _digests(request.topic, payload, headers, sent, sent_policy, options, values)
         return NewTask(
             task_id or uuid7(request.now_ms, self._entropy), payload, headers, schedule, policy,
@@ -344,15 +353,13 @@ def _conflict_terms(
     return mode, revision, limit_ms, functions
 
 
-def _requested_delay(
-    problems: Problems, item: pb.EnqueueRequest | pb.BatchEnqueueItem
-) -> _SentSchedule:
+def _requested_delay(problems: Problems, item: pb.EnqueueRequest | pb.BatchEnqueueItem) -> Duration:
     """Decode the delay that the digest covers instead of the task's due time."""
     if not item.task.HasField("due_time"):
         problems.add("requested_delay", "requires task.due_time")
     delay = item.requested_delay
     check.duration_ms(problems, delay, "requested_delay", least_ms=0, most_ms=LIMITS.delay_max_ms)
-    return b"delay", delay.SerializeToString()
+    return delay
 
 
 def _retry_policy(
@@ -367,20 +374,6 @@ def _retry_policy(
         if not problems.count:
             request.policies[sent] = policy
     return policy, sent
-
-
-def _schedule(
-    problems: Problems, spec: task_pb2.TaskSpec, request: _Request
-) -> tuple[Schedule, _SentSchedule]:
-    """Return a task's schedule, decoded and as it was sent."""
-    kind = spec.WhichOneof("schedule")
-    sent = (kind.encode(), getattr(spec, kind).SerializeToString()) if kind else _NO_SCHEDULE
-    schedule = request.schedules.get(sent)
-    if schedule is None:
-        schedule = check.schedule(problems, spec, request.now_ms)
-        if not problems.count:
-            request.schedules[sent] = schedule
-    return schedule, sent
 
 
 def _check_batch_bytes(problems: Problems, request: pb.BatchEnqueueRequest) -> None:

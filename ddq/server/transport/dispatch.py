@@ -1,14 +1,17 @@
 """The path from gRPC to a handler: admit, authenticate, read, parse, authorize, handle.
 
-Unary calls, streams and calls multiplexed on StreamCalls all go through ``Method.dispatch``.
+A call arrives in one of two ways: as a gRPC call (``Method.serve``), or as a message of a
+StreamCalls stream (``Multiplexer``), which costs less than half as much. Both lead to
+``Method.dispatch``, so they have the same access rules, limits, metrics and errors.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import logging
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
 import grpc
@@ -18,19 +21,19 @@ from google.protobuf.message import DecodeError
 from grpc.aio import EOF
 
 from ddq.access import AccessControl, Caller, Waiting, rule_of
-from ddq.errors import DdqError, InvalidArgument
-from ddq.server.overload.admission import PUBLIC, Admission
+from ddq.config import Settings
+from ddq.errors import DdqError, InvalidArgument, Overloaded
+from ddq.server.overload.admission import PUBLIC, Admission, Transfers, this_task
 from ddq.server.overload.connections import Connections
 from ddq.server.overload.shedding import SERVICE, AdmissionHandler, enable_shedding
-from ddq.server.overload.slow_clients import Transfers, this_task
-from ddq.server.status import HandlerFailedError, abort, abort_with, leave_if_late
+from ddq.server.status import HandlerFailedError, abort, abort_with, leave_if_late, to_status
 from ddq.server.throttled_log import ThrottledLog
 from ddq.server.transport.auth import MethodAccess
 from ddq.server.transport.handler import STREAM_CALLS, RpcHandler, RunningCalls
 from ddq.server.transport.map_limits import LARGE_BYTES, MapSizes
-from ddq.server.transport.multiplex import Multiplexer
 from ddq.server.workers.tracker import current_peer
 from ddq.telemetry.metrics import Metrics, null_metrics
+from ddq.v1 import delay_queue_service_pb2 as pb
 
 log = logging.getLogger(__name__)
 
@@ -41,9 +44,16 @@ BORROWED = {
     "grpc.health.v1.Health": {"Check", "Watch"},
     "grpc.reflection.v1alpha.ServerReflection": {"ServerReflectionInfo"},
 }
-"""The methods that are served of gRPC's own services. Their packages also declare methods whose
+"""The served methods of gRPC's own services. Their packages also declare methods whose
 handlers only raise, such as Health/List. Left unregistered, these get UNIMPLEMENTED from gRPC."""
 DEADLINE_EXCEEDED = grpc.StatusCode.DEADLINE_EXCEEDED
+NANOS_PER_SECOND = 1_000_000_000
+UNANSWERED_MAX_COUNT = 1_000
+"""A stream is not read while this many of its calls are in flight."""
+_UNWATCHED = contextlib.nullcontext()
+
+Dispatch = Callable[[Any, bytes, float | None], Awaitable[Any]]
+Write = Callable[[pb.StreamCallsResponse], Awaitable[None]]
 
 
 class Registrar:
@@ -174,6 +184,7 @@ class Method:
                     if self._name in PUBLIC:
                         reading = asyncio.wait_for(reading, PUBLIC_REQUEST_MAX_S)
                     data = await reading
+                    self._transfers.received()
                     remaining_s, metadata = context.time_remaining(), context.invocation_metadata
                 request = self._accept(context, caller, data)
                 if error := admission.reserve_bytes(self._name, len(data)):
@@ -197,7 +208,6 @@ class Method:
 
     def _accept(self, context: Any, caller: Caller | None, data: Any) -> Any:
         """Parse and authorize a request, given its bytes or EOF."""
-        self._transfers.received()
         try:
             if data is EOF or (len(data) >= LARGE_BYTES and not self._maps.are_fine(data)):
                 raise self._malformed(context)
@@ -215,11 +225,15 @@ class Method:
         """Run a handler that streams its replies."""
 
         async def requests() -> AsyncIterator[Any]:
-            while (message := await context.read()) is not EOF:
+            message = await context.read()
+            if message is not EOF:
+                self._transfers.received()
+            while message is not EOF:
                 message = self._accept(context, caller, message)
                 if waiting is not None and not waiting.topics:
                     waiting.topics = waiting.rule.named(message)
                 yield message
+                message = await context.read()
 
         if self._form.request_streaming:
             # Tells a client that is replacing its stream that the new one was accepted.
@@ -254,7 +268,91 @@ class Method:
         return error
 
 
-_UNWATCHED = contextlib.nullcontext()
+class Multiplexer:
+    """Serves the StreamCalls streams of one server.
+
+    Attributes:
+        methods: ``Method.dispatch`` of each RPC that may be multiplexed, by name.
+    """
+
+    def __init__(
+        self,
+        methods: dict[str, Dispatch],
+        admission: Admission,
+        connections: Connections | None = None,
+    ) -> None:
+        self._connections = connections or Connections(Settings())
+        self.methods = methods
+        self._admission = admission
+        self._streams: set[Write] = set()
+
+    async def end(self) -> None:
+        """Ask the clients to send no more calls on their streams."""
+        draining = pb.StreamCallsResponse(draining=True)
+        # A stream may close meanwhile.
+        await asyncio.gather(*[write(draining) for write in self._streams], return_exceptions=True)
+
+    async def serve(self, requests: AsyncIterator[pb.StreamCallsRequest], context: Any) -> None:
+        """Serve one stream until its client closes it. Each call runs as a separate task.
+
+        Raises:
+            Overloaded: the stream would take a connection that the server cannot spare.
+        """
+        connections, write = self._connections, context.write
+        calls: set[asyncio.Task[None]] = set()
+        with connections.holding(context.peer()) as may_hold:
+            if not may_hold:
+                raise Overloaded(
+                    "the server is short of connections (connections_max_count); send unary calls"
+                )
+            takes_connection = not connections.is_shared(context.peer())
+            self._streams.add(write)
+            try:
+                await write(pb.StreamCallsResponse(accepted=True))
+                async for request in requests:
+                    while len(calls) >= UNANSWERED_MAX_COUNT:
+                        await asyncio.wait(calls, return_when=asyncio.FIRST_COMPLETED)
+                    call = asyncio.create_task(self._run(request, context))
+                    calls.add(call)
+                    call.add_done_callback(calls.discard)
+                    if takes_connection and connections.is_short:
+                        takes_connection = False
+                        await write(pb.StreamCallsResponse(draining=True))
+                while calls:
+                    await asyncio.wait(calls)
+            finally:
+                self._streams.discard(write)
+                for call in calls:
+                    call.cancel()
+
+    async def _run(self, request: pb.StreamCallsRequest, context: Any) -> None:
+        """Run one multiplexed call, and write its response."""
+        admission, dispatch = self._admission, self.methods.get(request.method)
+        response = pb.StreamCallsResponse(number=request.number)
+        try:
+            try:
+                name = request.method if dispatch else STREAM_CALLS
+                if overload := admission.admit(name, multiplexed=True):
+                    raise overload
+                if dispatch is None:
+                    raise InvalidArgument(
+                        f"{STREAM_CALLS} does not support the method {request.method!r}; it "
+                        f"supports {', '.join(sorted(self.methods))}"
+                    )
+                timeout_s = None
+                if request.HasField("timeout"):
+                    timeout_s = request.timeout.seconds + request.timeout.nanos / NANOS_PER_SECOND
+                response.response = await dispatch(context, request.request, timeout_s)
+            except (DdqError, HandlerFailedError) as error:
+                response.status.CopyFrom(to_status(error))
+                admission.transfers.sending(context.peer(), response.ByteSize())
+            # Its bytes are no longer counted, and the write may wait long for a slow client.
+            del request
+            await context.write(response)
+        except grpc.aio.InternalError:
+            pass  # The client has gone, and the stream closes too.
+        finally:
+            admission.ended(this_task(), multiplexed=True)
 
 
 class _TimedWrites:
@@ -263,16 +361,16 @@ class _TimedWrites:
     def __init__(self, context: Any, transfers: Transfers) -> None:
         self._context = context
         self._transfers = transfers
-        self._peer: str = context.peer()
+        # gRPC allows one write at a time.
+        self._writing = asyncio.Lock()
+        self.peer = functools.cache(context.peer)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._context, name)
 
-    def peer(self) -> str:
-        return self._peer
-
     async def write(self, message: Any) -> None:
-        data = message.SerializeToString()
-        self._transfers.sending(self._peer, len(data))
-        await self._context.write(data)
-        self._transfers.end(this_task())
+        async with self._writing:
+            data = message.SerializeToString()
+            self._transfers.sending(self.peer(), len(data))
+            await self._context.write(data)
+            self._transfers.end(this_task())

@@ -37,7 +37,7 @@ REPLY_MARGIN_SHARE = 0.1
 """The margin of a short deadline, as a share of it."""
 
 STREAM_CALLS = "StreamCalls"
-"""The RPC that multiplex.py serves; it has no handler."""
+"""The RPC that dispatch.Multiplexer serves; it has no handler."""
 
 on_unsent: ContextVar[Callable[[], None] | None] = ContextVar("on_unsent", default=None)
 """Set by a handler that must know if its call is cancelled while its reply is held back."""

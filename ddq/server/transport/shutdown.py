@@ -21,8 +21,8 @@ from typing import Any, TypeVar
 import grpc.aio
 
 from ddq.server.overload.admission import Admission
+from ddq.server.transport.dispatch import Multiplexer
 from ddq.server.transport.handler import RunningCalls
-from ddq.server.transport.multiplex import Multiplexer
 
 T = TypeVar("T")
 

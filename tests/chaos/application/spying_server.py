@@ -5,8 +5,8 @@ from pathlib import Path
 
 from ddq.cli import main
 from ddq.client import OnConflict
+from ddq.server.transport.dispatch import Multiplexer
 from ddq.server.transport.handler import STREAM_CALLS, RpcHandler
-from ddq.server.transport.multiplex import Multiplexer
 
 RUN, SERVE = RpcHandler.handle, Multiplexer.serve
 
