@@ -255,21 +255,19 @@ def schedule(
 ) -> Schedule:
     """Decode the delay or the due time of a message."""
     kind = request.WhichOneof("schedule")
-    if kind == "delay":
-        return Schedule(
-            duration_ms(problems, request.delay, "delay", least_ms=0, most_ms=LIMITS.delay_max_ms)
-        )
-    if kind == "due_time":
-        due_ms = timestamp_ms(problems, request.due_time, "due_time")
-        if due_ms > now_ms + LIMITS.delay_max_ms:
-            latest = moment_text(now_ms + LIMITS.delay_max_ms)
-            problems.add(
-                "due_time",
-                f"is more than {exact_span_text(LIMITS.delay_max_ms)} ahead; give {latest} or "
-                "earlier",
-            )
-        return Schedule(due_ms, absolute=True)
-    return Schedule()
+    return delay_or_due_time(problems, getattr(request, kind), now_ms) if kind else Schedule()
+
+
+def delay_or_due_time(problems: Problems, value: Duration | Timestamp, now_ms: int) -> Schedule:
+    """Decode the field of a ``schedule`` that is set."""
+    most_ms = LIMITS.delay_max_ms
+    if isinstance(value, Duration):
+        return Schedule(duration_ms(problems, value, "delay", least_ms=0, most_ms=most_ms))
+    due_ms = timestamp_ms(problems, value, "due_time")
+    if due_ms > now_ms + most_ms:
+        span, latest = exact_span_text(most_ms), moment_text(now_ms + most_ms)
+        problems.add("due_time", f"is more than {span} ahead; give {latest} or earlier")
+    return Schedule(due_ms, absolute=True)
 
 
 # Larger things -----------------------------------------------------------------------------

@@ -30,10 +30,12 @@ from ddq.server.services.queue import QueueService
 from ddq.server.workers.tracker import WorkerTracker
 from ddq.store.jobstore import JobStore
 from ddq.store.pipeline.runner import Call, ScriptReply, ScriptRunner
+from ddq.store.schema import codec
 from ddq.store.schema.types import Leased
 from ddq.task import Durability, Receipt, RetryPolicy, Task, TaskState, Topic, TopicSettings
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2
+from tests.store.test_records import compact, new_task, state_record
 from tests.support.access import AccessFile, bearer
 
 COUNT = 100
@@ -74,11 +76,11 @@ def service() -> QueueService:
     return made
 
 
-def enqueued_items() -> list[pb.BatchEnqueueItem]:
+def enqueued_items(**options: Any) -> list[pb.BatchEnqueueItem]:
     due_time = Timestamp(seconds=1_700_000_000, nanos=5_000_000)
     return [
         pb.BatchEnqueueItem(
-            task=task_pb2.TaskSpec(id=f"t{n}", payload=b"x" * 256, due_time=due_time)
+            task=task_pb2.TaskSpec(id=f"t{n}", payload=b"x" * 256, due_time=due_time, **options)
         )
         for n in range(COUNT)
     ]
@@ -116,15 +118,35 @@ async def calls_of(work: Callable[[], Awaitable[Any]]) -> float:
     return calls.per_task
 
 
-async def test_a_server_enqueues_a_task_with_few_calls(service: QueueService) -> None:
-    request = pb.BatchEnqueueRequest(topic="mail", items=enqueued_items())
-    assert await calls_of(lambda: service.batch_enqueue(request, CALL)) <= 15
+@pytest.mark.parametrize(
+    ("options", "most"),
+    [
+        ({}, 11.5),
+        ({"retry_policy": {"max_attempts": 3}}, 14.5),
+        ({"key": "k", "expire_after": {"seconds": 9}}, 16.5),
+    ],
+)
+async def test_a_server_enqueues_a_task_with_few_calls(
+    service: QueueService, options: dict[str, Any], most: float
+) -> None:
+    request = pb.BatchEnqueueRequest(topic="mail", items=enqueued_items(**options))
+    assert await calls_of(lambda: service.batch_enqueue(request, CALL)) <= most
 
 
 async def test_a_server_acks_a_task_with_few_calls(service: QueueService) -> None:
     items = [pb.BatchAckItem(id=f"t{n}", lease_token=b"t" * 16) for n in range(COUNT)]
     request = pb.BatchAckRequest(topic="mail", items=items)
     assert await calls_of(lambda: service.batch_ack(request, CALL)) <= 6.5
+
+
+async def test_a_server_reads_a_lease_with_few_calls() -> None:
+    record = compact(new_task(b"x", {}), RetryPolicy())
+    rows = [(b"t", record, state_record(token=b"t" * 16), 9)] * COUNT
+
+    async def read() -> None:
+        assert len(codec.leases(rows, TOPIC, b"", RECEIPT)[0]) == COUNT
+
+    assert await calls_of(read) <= 5.5
 
 
 async def test_a_server_writes_a_lease_with_few_calls() -> None:

@@ -10,8 +10,6 @@ import dataclasses
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
-from google.protobuf.duration_pb2 import Duration
-
 from ddq.config import DEFAULTS, LIMITS
 from ddq.entropy import Clock, Entropy, uuid7
 from ddq.errors import InvalidArgument
@@ -29,7 +27,7 @@ from ddq.store.schema.types import (
     Settlement,
     SnoozeItem,
 )
-from ddq.task import NO_OVERRIDES, NewTask, OnConflict, RetryOverrides, drop_cause_of
+from ddq.task import NO_OVERRIDES, NewTask, OnConflict, RetryOverrides, Schedule, drop_cause_of
 from ddq.task_options import EXPIRE_AFTER
 from ddq.tracing import TRACE_HEADERS
 from ddq.v1 import delay_queue_service_pb2 as pb
@@ -54,7 +52,7 @@ def one(request: Any, read: Read[T]) -> T:
 
 
 def many(request: Any, read: Read[T]) -> list[T]:
-    """Decode the items of a batch; see one."""
+    """Decode the items of a batch; raise as ``one`` does."""
     problems = Problems()
     check.topic_name(problems, request.topic)
     check.request_id(problems, getattr(request, "request_id", ""), required=False)
@@ -101,7 +99,7 @@ def lease_ms(
     problems: Problems,
     request: pb.RetrieveRequest | pb.ExtendRequest | pb.BatchExtendItem | pb.Subscription,
 ) -> int | None:
-    """Return the lease that is asked for; None for the topic's default."""
+    """Decode the requested lease duration; None for the topic's default."""
     if not request.HasField("lease_duration"):
         return None
     within = "subscribe." if isinstance(request, pb.Subscription) else ""
@@ -163,10 +161,9 @@ def nack_item(problems: Problems, item: Any) -> NackItem:
 def snooze_item(problems: Problems, item: pb.SnoozeRequest | pb.BatchSnoozeItem) -> SnoozeItem:
     """Decode a snooze."""
     settled = settlement(problems, item)
-    least_ms = LIMITS.snooze_min_ms
-    # Unset is 0 here, which is below the least: "as soon as possible" is what Release is for.
+    # An unset delay is 0, and so too short. To run a task again at once, there is Release.
     delay_ms = check.duration_ms(
-        problems, item.delay, "delay", least_ms=least_ms, most_ms=LIMITS.delay_max_ms
+        problems, item.delay, "delay", least_ms=LIMITS.snooze_min_ms, most_ms=LIMITS.delay_max_ms
     )
     return SnoozeItem(settled.id, settled.token, delay_ms, item.reason)
 
@@ -195,6 +192,7 @@ REPLACING = _CONDITIONAL | _DEBOUNCING
 
 _FUNCTIONS_MAX_COUNT = 16
 _MODES = {pb.ON_CONFLICT_UNSPECIFIED: OnConflict.FAIL} | {int(mode): mode for mode in OnConflict}
+_IMMEDIATELY = Schedule()
 
 _SentSchedule = tuple[bytes, bytes]
 """A schedule as the digest covers it: the name of its field, and the serialized value."""
@@ -206,12 +204,13 @@ class _Request:
     """The values that the tasks of one request share.
 
     Attributes:
-        policies: the valid retry policies so far, by their serialized form. Most tasks of a batch
-            have the same one, so it is decoded once.
+        schedules, policies: the valid ones so far, by the form in which they were sent. Most tasks
+            of a batch have the same, so each is decoded once.
     """
 
     topic: bytes
     now_ms: int
+    schedules: dict[_SentSchedule, Schedule] = dataclasses.field(default_factory=dict)
     policies: dict[bytes, RetryOverrides] = dataclasses.field(default_factory=dict)
 
 
@@ -271,12 +270,12 @@ class TaskReader:
     def _task(
         self, problems: Problems, item: pb.EnqueueRequest | pb.BatchEnqueueItem, request: _Request
     ) -> NewTask:
-        """Decode and validate one task."""
+        """Decode and validate one task, and compute the digest by which a retry is recognized."""
         spec = item.task
         task_id = spec.id
         mode, revision, limit_ms, functions = _conflict_terms(problems, item, task_id)
         requested = _requested_delay(problems, item) if item.HasField("requested_delay") else None
-        problems.path.append("task")
+        problems.path.append("task")  # ``within`` costs too much for each task of a batch
         if task_id:
             check.name(problems, task_id, "id")
         policy, sent_policy = NO_OVERRIDES, b""
@@ -285,20 +284,13 @@ class TaskReader:
         values = check.options(problems, spec)
         payload = check.payload(problems, spec.payload)
         headers = check.headers(problems, given) if (given := spec.headers) else {}
-        schedule = check.schedule(problems, spec, request.now_ms)
+        schedule, sent = _schedule(problems, spec, request)
         problems.path.pop()
         options = digest = b""
         # An invalid task needs no digest, and hashing an oversized one could take seconds.
         if not problems.count:
             options = pack_options(values) if values else b""
-            if requested is not None:
-                sent = b"delay", requested.SerializeToString()
-            elif schedule.absolute:
-                sent = b"due_time", spec.due_time.SerializeToString()
-            elif schedule.value_ms or spec.HasField("delay"):
-                sent = b"delay", spec.delay.SerializeToString()
-            else:
-                sent = _NO_SCHEDULE
+            sent = requested or sent
             digest = _digests(request.topic, payload, headers, sent, sent_policy, options, values)
         return NewTask(
             task_id or uuid7(request.now_ms, self._entropy), payload, headers, schedule, policy,
@@ -353,13 +345,15 @@ def _conflict_terms(
     return mode, revision, limit_ms, functions
 
 
-def _requested_delay(problems: Problems, item: pb.EnqueueRequest | pb.BatchEnqueueItem) -> Duration:
+def _requested_delay(
+    problems: Problems, item: pb.EnqueueRequest | pb.BatchEnqueueItem
+) -> _SentSchedule:
     """Decode the delay that the digest covers instead of the task's due time."""
     if not item.task.HasField("due_time"):
         problems.add("requested_delay", "requires task.due_time")
     delay = item.requested_delay
     check.duration_ms(problems, delay, "requested_delay", least_ms=0, most_ms=LIMITS.delay_max_ms)
-    return delay
+    return b"delay", delay.SerializeToString()
 
 
 def _retry_policy(
@@ -374,6 +368,23 @@ def _retry_policy(
         if not problems.count:
             request.policies[sent] = policy
     return policy, sent
+
+
+def _schedule(
+    problems: Problems, spec: task_pb2.TaskSpec, request: _Request
+) -> tuple[Schedule, _SentSchedule]:
+    """Return a task's schedule, decoded and as it was sent."""
+    kind = spec.WhichOneof("schedule")
+    if kind is None:
+        return _IMMEDIATELY, _NO_SCHEDULE
+    value = getattr(spec, kind)
+    sent = kind.encode(), value.SerializeToString()
+    schedule = request.schedules.get(sent)
+    if schedule is None:
+        schedule = check.delay_or_due_time(problems, value, request.now_ms)
+        if not problems.count:
+            request.schedules[sent] = schedule
+    return schedule, sent
 
 
 def _check_batch_bytes(problems: Problems, request: pb.BatchEnqueueRequest) -> None:

@@ -491,7 +491,7 @@ def reply(kind: type[R], outcome: Outcome[V], put: Put[V], **fields: Any) -> R:
     return cast("R", response)
 
 
-def batch_reply(kind: type[R], outcomes: Iterable[Outcome[Any]], put: Put[V], **fields: Any) -> R:
+def batch_reply(kind: type[R], outcomes: Iterable[Outcome[V]], put: Put[V], **fields: Any) -> R:
     """Encode the response to a batch: one result per item, in order, each with its own status.
 
     Args:
@@ -512,7 +512,7 @@ def batch_reply(kind: type[R], outcomes: Iterable[Outcome[Any]], put: Put[V], **
             item.ClearField("receipt")
             put_receipt(item.receipt, written)
         result.Clear()
-        put(result, value, its_receipt)
+        put(result, value, its_receipt)  # type: ignore[arg-type]  # without an error, it is set
         parts.append(response.SerializeToString())
     if fields:
         parts.append(kind(**fields).SerializeToString())

@@ -52,7 +52,7 @@ class Operation(Protocol[I_contra, V]):
 class Merging(Generic[I, V]):
     """Merges the requests for one method of JobStore.
 
-    The method's items need no request_id: a script has one for all of them.
+    A script call has one request_id, so only requests that need none can be merged.
 
     Args:
         operation: the method.
@@ -74,6 +74,7 @@ class Merging(Generic[I, V]):
         return outcome
 
     async def _send(self, key: tuple[str, int], batch: list[Entry[tuple[I, Call]]]) -> None:
+        """Run one script for the batch, and give each request its own outcome."""
         items, calls = zip(*map(attrgetter("item"), batch), strict=True)
         call = calls[0]
         if len(calls) > 1:

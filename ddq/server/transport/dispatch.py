@@ -346,7 +346,8 @@ class Multiplexer:
             except (DdqError, HandlerFailedError) as error:
                 response.status.CopyFrom(to_status(error))
                 admission.transfers.sending(context.peer(), response.ByteSize())
-            # Its bytes are no longer counted, and the write may wait long for a slow client.
+            # Free the request: admission has released its bytes, and a slow client may block the
+            # write for long.
             del request
             await context.write(response)
         except grpc.aio.InternalError:
@@ -356,7 +357,7 @@ class Multiplexer:
 
 
 class _TimedWrites:
-    """A stream's context whose writes time out if the client does not read."""
+    """A stream's context whose writes take turns, and time out if the client does not read."""
 
     def __init__(self, context: Any, transfers: Transfers) -> None:
         self._context = context

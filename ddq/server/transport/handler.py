@@ -58,7 +58,7 @@ class CallFactory:
         self._clock = clock
 
     def make(self, request: Any, remaining_s: float | None) -> Call:
-        """Return the call's deadline, and its not_after, filled from the deadline if it has none.
+        """Return the request's Call. Without a not_after in the request, the deadline sets it.
 
         Raises:
             InvalidArgument: not_after is further ahead than max_request_age.
@@ -88,7 +88,7 @@ class CallFactory:
                 raise
         return Call(
             deadline_s=asyncio.get_running_loop().time() + within_s,
-            # 0 would mean "no limit", and a not_after of 1970 is one that has passed.
+            # 0 would mean "no limit", but a not_after of 1970 has passed.
             not_after_ms=max(not_after_ms, 1),
             request_id=getattr(request, "request_id", ""),
         )
