@@ -6,7 +6,7 @@ from typing import Any
 from kombu.transport import virtual
 from kombu.utils import json
 
-from ddq.celery import frames, launcher, link
+from ddq.celery import frames, launcher, lifetimes, link
 from ddq.celery.settings import settings_of
 from ddq.celery.start_gate import TAG_PREFIX
 
@@ -50,4 +50,6 @@ class BaseTransport(virtual.Transport):  # type: ignore[misc]
         message = json.loads(payload)["message"]
         message["properties"]["delivery_tag"] = f"{TAG_PREFIX}{self._path}:{leased_s}:{number}"
         message["properties"]["delivery_info"]["redelivered"] = is_redelivered
+        if queue := message["properties"].get(lifetimes.MARK):
+            lifetimes.note_held(queue)
         return message

@@ -16,7 +16,7 @@ from kombu.utils import json
 from ddq.celery import lengths, lifetimes, messages
 from ddq.celery.base import BaseTransport
 from ddq.celery.link import FullError
-from ddq.celery.settings import log, warn_once
+from ddq.celery.settings import UNREAD_S, log, warn_once
 from ddq.celery.start_gate import is_last_chance, note_publish
 
 UNCONFIRMED_MAX_COUNT = 1_000
@@ -88,8 +88,12 @@ class PublishingChannel(virtual.Channel):  # type: ignore[misc]
             if current_task and (reply_to := message["properties"].get("reply_to")):
                 self._use(reply_to, lifetimes.of_own_results(reply_to))
             for queue in queues:
+                lifetime = lifetimes.of_results(queue) if is_result else None
+                is_held = lifetime and lifetimes.is_held(queue)
+                if lifetime and not is_held:
+                    self._use(queue, (max(UNREAD_S, lifetime[0] or 0), False))
                 self._publish(self._topic(queue), message_id, message, payload)
-                if is_result and (lifetime := lifetimes.of_results(queue)):
+                if lifetime and is_held:
                     self._call("adopt", self._topic(queue), lifetime[0])
             # Celery does not declare the exchange of a Broadcast queue to its publishers.
             if not (
@@ -114,6 +118,8 @@ class PublishingChannel(virtual.Channel):  # type: ignore[misc]
         stored = dict(message)
         self._inplace_augment_message(stored, exchange, routing_key)
         stored["properties"]["delivery_tag"] = ""  # A retry must have the same content.
+        if (reply_to := stored["properties"].get("reply_to")) and lifetimes.is_held(reply_to):
+            stored["properties"][lifetimes.MARK] = reply_to
         payload = json.dumps(messages.envelope(stored)).encode()
         if len(payload) <= messages.PAYLOAD_MAX_BYTES or message["headers"].get("compression"):
             return bytes(payload)
@@ -203,6 +209,8 @@ class PublishingChannel(virtual.Channel):  # type: ignore[misc]
         """Tell the helper of a queue if it is temporary."""
         if lifetime:
             self._call("use", self._topic(queue), *lifetime)
+            if lifetime[1]:
+                lifetimes.note_held(queue)
 
     @property
     def client(self) -> lengths.RedisClient:

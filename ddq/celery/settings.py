@@ -9,6 +9,9 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import urlsplit
 
+UNREAD_S = 86_400.0
+"""Results are kept at least so long while nobody can tell whether their thread has ended."""
+
 log = logging.getLogger("ddq.celery")
 
 DEFAULT_PORT = 50051

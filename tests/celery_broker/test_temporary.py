@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+import uuid
 from datetime import timedelta
 
 import pytest
@@ -129,3 +130,44 @@ async def test_a_result_waits_while_its_topic_is_deleted(site, ddq_address, monk
         monkeypatch.setattr(Queues, "enqueue", refuse_once)
         await Queues(context).publish(site.topic, "a", None, None, b"")
         assert await client.get_task(site.topic, "a")
+
+
+def test_results_stay_for_a_day_if_their_client_holds_no_queue(site):
+    """A client of 0.10.0 is such a client."""
+    site.backend = "rpc://"
+    site.worker()
+    name = str(uuid.uuid3(uuid.NAMESPACE_OID, "client"))
+    site.send("note", "a", reply_to=name)
+    entry = until(lambda: entries(site).get(name))
+    assert entry.due_time - entry.create_time > timedelta(days=1)
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        "(note.si('first') | note.si('second')).delay()",
+        "note.apply_async(['late'], expires=-1)",
+    ],
+    ids=["chain", "expired"],
+)
+def test_results_of_a_pool_go_soon_after_their_client(site, call):
+    site.backend = "rpc://"
+    assert site.start(sys.executable, "-c", f"from {SHOP} import *\n{call}").wait() == 0
+    site.worker("--concurrency", "1", pool="prefork")
+    ((name, _),) = until(lambda: entries(site)).items()
+    results = f"{site.namespace}.{name}"
+    until(lambda: (counts := site.counts(results)) and counts.enqueued == call.count("note"))
+    entry = entries(site)[name]
+    assert entry.due_time - entry.create_time <= SOON
+
+
+def test_a_consumer_that_holds_no_queue_keeps_its_backlog(site):
+    """A worker of 0.10.0 is such a consumer."""
+    for _ in range(2):
+        site.send("note", queue=Queue("busy", expires=3_600))
+    busy = f"{site.namespace}.busy"
+    site.client.retrieve(busy, max_tasks=1, wait=SOON)
+    lapse(site, "busy")
+    with Connection(site.url) as connection, connection.Consumer([Queue("celery")]):
+        until(lambda: (entry := entries(site).get("busy")) and entry.attempt)
+    assert site.counts(busy).ready == 1

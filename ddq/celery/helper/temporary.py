@@ -15,6 +15,7 @@ from datetime import timedelta
 
 from ddq import errors
 from ddq.celery.helper.context import FOREVER, REJECTIONS, RETRY_PAUSE_S, Context
+from ddq.celery.settings import UNREAD_S
 from ddq.client import Lease, OnConflict
 
 TICK_S = 2.0
@@ -23,8 +24,6 @@ HOLD_S = 600.0
 """How long a queue outlives a helper that was killed or cut off, unless it has its own expiry."""
 ORPHAN_S = 30.0
 """The life of results whose client has gone. Shorter than the minute before an alert."""
-UNREAD_S = 86_400.0
-"""A helper keeps a thread's results at least so long after their last use. Threads end unseen."""
 RECOVERY_S = 30.0
 """After an outage, the users of queues have this long to postpone their entries."""
 REMOVALS_MAX_COUNT = 16
@@ -191,15 +190,16 @@ class Temporary:
         topic, is_empty = entry.id, True
         # A topic whose deletion was interrupted is not found either.
         with contextlib.suppress(errors.TopicNotFound):
+            # A consumer of 0.10.0 postpones no entry, and shows only by its leases.
+            if (await self._client.stats(topic)).counts.leased:
+                await self._client.nack(entry, delay=timedelta(seconds=ORPHAN_S))
+                return
             if "discards" in entry.task.headers and await purge(topic):
                 # More may be arriving, and each would create the topic anew.
                 await self._client.nack(entry, delay=timedelta(seconds=TICK_S))
                 return
             counts = (await self._client.stats(topic)).counts
-            if counts.leased:
-                await self._client.nack(entry, delay=timedelta(seconds=ORPHAN_S))
-                return
-            is_empty = not (counts.scheduled or counts.ready or counts.dead)
+            is_empty = not (counts.scheduled or counts.ready or counts.leased or counts.dead)
         try:
             if is_empty:
                 with contextlib.suppress(errors.TopicNotFound):
