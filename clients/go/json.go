@@ -1,6 +1,7 @@
 package ddq
 
 import (
+	"bytes"
 	"context"
 	"encoding"
 	"encoding/base64"
@@ -9,7 +10,9 @@ import (
 	"encoding/json/v2"
 	"errors"
 	"fmt"
+	"math"
 	"reflect"
+	"slices"
 	"strings"
 )
 
@@ -26,7 +29,8 @@ func JSONTask[T any](value T) (Task, error) {
 // does not decode becomes a dead letter at once, since a retry would fail in the same way.
 //
 // A []byte may be standard base64, as Go writes it, or URL-safe base64, as Python and TypeScript do.
-// A type with its own UnmarshalJSON gets its JSON unchanged.
+// A type with its own UnmarshalJSON gets its JSON unchanged. In an any, an integer from 2^53 on is an
+// [encoding/json.Number], because a float64 would round it.
 func JSONHandler[T any](handler func(ctx context.Context, job *Job, payload T) error) Handler {
 	if handler == nil {
 		return nil // for Work to reject
@@ -41,21 +45,81 @@ func JSONHandler[T any](handler func(ctx context.Context, job *Job, payload T) e
 }
 
 func decodeJSON[T any](encoded []byte) (T, error) {
-	var first, second T
-	err := json.Unmarshal(encoded, &first, plainBytes)
-	if _, isBase64 := errors.AsType[base64.CorruptInputError](err); !isBase64 {
-		return first, err
+	var value T
+	err := json.Unmarshal(encoded, &value, plainBytes)
+	if isBase64Error(err) {
+		return decodeNamedBytes[T](encoded)
 	}
-	err = json.Unmarshal(encoded, &second, namedBytes)
-	return second, err
+	return value, err
 }
 
-// Only a function for all types can match a named type of bytes. Few payloads get it, because it is
-// slow, and json panics at it for an embedded struct that is unexported and has a name in its tag.
+func isBase64Error(err error) bool {
+	_, found := errors.AsType[base64.CorruptInputError](err)
+	return found
+}
+
+// Only a function for all types can match a named type of bytes. Few payloads get it, because it is slow.
 var (
-	plainBytes = json.JoinOptions(jsonv1.DefaultOptionsV1(), json.WithUnmarshalers(json.UnmarshalFromFunc(readBytes)))
-	namedBytes = json.JoinOptions(jsonv1.DefaultOptionsV1(), json.WithUnmarshalers(json.UnmarshalFromFunc(readNamedBytes)))
+	plainBytes = reading(json.UnmarshalFromFunc(readBytes))
+	namedBytes = reading(json.UnmarshalFromFunc(readNamedBytes))
 )
+
+func reading(forBytes *json.Unmarshalers) json.Options {
+	return json.JoinOptions(
+		jsonv1.DefaultOptionsV1(),
+		json.WithUnmarshalers(json.JoinUnmarshalers(forBytes, json.UnmarshalFromFunc(readNumber))),
+	)
+}
+
+func decodeNamedBytes[T any](encoded []byte) (value T, err error) {
+	defer func() {
+		// json cannot pass an unexported embedded struct with a name in its tag to readNamedBytes.
+		// A panic of the application's own UnmarshalJSON happens again.
+		if recover() != nil {
+			value, err = decodeRespelling[T](encoded)
+		}
+	}()
+	err = json.Unmarshal(encoded, &value, namedBytes)
+	return value, err
+}
+
+// decodeRespelling rewrites each rejected value in standard base64. That takes one pass per value.
+func decodeRespelling[T any](encoded []byte) (T, error) {
+	for start := int64(-1); ; {
+		var value T
+		err := json.Unmarshal(encoded, &value, plainBytes, jsonv1.ReportErrorsWithLegacySemantics(false))
+		rejected, found := errors.AsType[*json.SemanticError](err)
+		if !found || !isBase64Error(err) || rejected.ByteOffset <= start {
+			return value, err
+		}
+		start = rejected.ByteOffset
+		decoder, data := jsontext.NewDecoder(bytes.NewReader(encoded[start:])), reflect.New(rejected.GoType)
+		if readNamedBytes(decoder, data.Interface()) != nil {
+			return value, err
+		}
+		standard := fmt.Appendf(nil, "%q", base64.StdEncoding.EncodeToString(data.Elem().Bytes()))
+		encoded = slices.Concat(encoded[:start], standard, encoded[start+decoder.InputOffset():])
+	}
+}
+
+// readNumber reads a number as a float64, unless it is an integer that a float64 may round.
+func readNumber(decoder *jsontext.Decoder, value *any) error {
+	if decoder.PeekKind() != jsontext.KindNumber || reflect.ValueOf(*value).Kind() == reflect.Pointer {
+		return errors.ErrUnsupported
+	}
+	text, err := decoder.ReadValue()
+	if err != nil {
+		return err
+	}
+	number := jsonv1.Number(text)
+	float, err := number.Float64()
+	if math.Abs(float) >= 1<<53 && !bytes.ContainsAny(text, ".eE") {
+		*value = number
+		return nil
+	}
+	*value = float
+	return err
+}
 
 var toStandardAlphabet = strings.NewReplacer("-", "+", "_", "/")
 

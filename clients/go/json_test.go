@@ -144,3 +144,44 @@ func TestOnlyBytesAreReadInBothAlphabetsAtAnyDepth(t *testing.T) {
 		equal(t, payload, OutcomeOf(err).Action, ActionDeadLetter)
 	}
 }
+
+func TestNamedBytesAreReadBesideATaggedUnexportedStruct(t *testing.T) {
+	type digest []byte
+	type unexported struct{ Parts map[string][]digest }
+	type file struct {
+		unexported `json:"in"`
+		Digest     digest
+		Name       string
+	}
+	got, err := received[file](`{"name": "-_8", "digest" : "-_8=", "in": {"parts": {"-": [ "\u002d_8", null, "+/8", "__8" ]}}}`)
+	equal(t, "error", err, nil)
+	equal(t, "value", string(must(json.Marshal(got))), `{"in":{"Parts":{"-":["+/8=",null,"+/8=","//8="]}},"Digest":"+/8=","Name":"-_8"}`)
+	for _, payload := range []string{`{"in":{},"digest":"!"}`, `{"in":{},"digest":"-_8=","name":7}`} {
+		_, err := received[file](payload)
+		equal(t, payload, OutcomeOf(err).Action, ActionDeadLetter)
+	}
+}
+
+func TestAnIntegerInAnAnyKeepsItsDigits(t *testing.T) {
+	type digest []byte
+	type event struct {
+		Values any
+		Digest digest
+	}
+	const values = `[9007199254740991,9007199254740993,-9007199254740992,{"a":123456789012345678901234567890},1e20,1.5,"7",null]`
+	want := []any{
+		9007199254740991.0, json.Number("9007199254740993"), json.Number("-9007199254740992"),
+		map[string]any{"a": json.Number("123456789012345678901234567890")}, 1e20, 1.5, "7", nil,
+	}
+	for _, got := range []any{
+		must(received[any](values)),
+		must(received[[]any](values)),
+		must(received[event](`{"values":` + values + `,"digest":"-_8"}`)).Values,
+	} {
+		if !reflect.DeepEqual(got, want) {
+			t.Errorf("got %#v, want %#v", got, want)
+		}
+	}
+	_, err := received[any](`1e400`)
+	equal(t, "out of range", OutcomeOf(err).Action, ActionDeadLetter)
+}
