@@ -14,6 +14,7 @@ from ddq.cli.common.exits import CommandError, UsageError, reject_on_windows
 from ddq.cli.running import Format, LogFormat
 from ddq.exit_codes import ExitCode
 from ddq.telemetry import logs
+from ddq.text import read_pem
 
 _PORT_MAX = 65_535
 _PANEL = "Connection to the Sentinels"
@@ -93,6 +94,17 @@ SentinelTlsOption = Annotated[
         rich_help_panel=_PANEL,
     ),
 ]
+
+
+def _checked_pem(path: Path | None) -> Path | None:
+    if path:
+        try:
+            read_pem(path)
+        except OSError as error:
+            raise typer.BadParameter(f"cannot read {path}: {error.strerror}") from None
+    return path
+
+
 SentinelCaOption = Annotated[
     Path | None,
     typer.Option(
@@ -100,6 +112,7 @@ SentinelCaOption = Annotated[
         metavar="FILE",
         help="CA certificate that signed the Sentinels' certificates.",
         rich_help_panel=_PANEL,
+        callback=_checked_pem,
         exists=True,
         dir_okay=False,
     ),

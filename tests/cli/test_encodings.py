@@ -36,6 +36,7 @@ def test_configuration_and_access_file_may_have_a_mark(tmp_path):
         "token list --access-file {}",
         "serve --store rediss://127.0.0.1:1?ca_file={}",
         "serve --store redis://127.0.0.1:1 --listen 127.0.0.1:0 --tls-server-cert {}",
+        "terms status --sentinels 127.0.0.1:1 --sentinel-tls --sentinel-ca {}",
     ],
 )
 @pytest.mark.parametrize(

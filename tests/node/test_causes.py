@@ -7,6 +7,7 @@ import ssl
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 
 import pytest
 
@@ -21,6 +22,7 @@ from ddq.node.peers import Gates
 from ddq.node.position import State
 from ddq.node.terms.access import Sentinels
 from ddq.store.runtime.binary import wheel_server
+from ddq.text import PEM_MAX_KIB
 from tests.node.test_process import tls_lines, until_it_says
 from tests.support.certificates import authority, other_authority
 from tests.topology.test_real_tls import free_port
@@ -91,6 +93,18 @@ async def test_a_rejected_certificate_is_named(tmp_path, issuer, name, expired, 
         # Data nodes do not check each other's names.
         assert (cause in await advice(port, tls)) == (name != "localhost")
         assert "TLS" in await advice(port)
+
+
+@pytest.mark.parametrize("which", ["ca", "cert", "key"])
+def test_a_huge_tls_file_is_named(tmp_path, which) -> None:
+    directives = Directives(tls_lines(tmp_path))
+    tls = Tls.of(directives, tmp_path)
+    path = {"ca": tls.ca_file, "cert": tls.server.cert_file, "key": tls.server.key_file}[which]
+    with Path(path).open("a") as file:
+        file.write("\n" * PEM_MAX_KIB * 1024)
+    with pytest.raises(ValueError, match="larger than the limit") as raised:
+        Tls.of(directives, tmp_path)
+    assert f"file {path}:" in str(raised.value)
 
 
 async def test_a_node_that_is_stuck_says_why() -> None:

@@ -286,14 +286,28 @@ def test_a_huge_wrong_file_is_rejected_without_being_read(file, start):
         tracemalloc.stop()
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-async def test_a_large_reformatted_json_backup_is_restored(full, ddq, file, encoding):
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+async def test_a_json_backup_must_be_utf_8(full, ddq, file, encoding):
+    before = tasks(full.server)
+    save_without(full, file)
+    text = file.read_text()
+    file.write_text(text, encoding)
+    flush(full)
+    with pytest.raises(InvalidArgument, match="iconv -f UTF-16 -t UTF-8"), open_backup(file):
+        pass
+    file.write_text(text)
+    assert (await ddq("restore")).status == 0
+    assert tasks(full.server) == before
+
+
+async def test_a_large_reformatted_json_backup_is_restored(full, ddq, file):
     for name in "abc":
         await full.add(name, os.urandom(500_000))
     before = tasks(full.server)
     save_without(full, file)
     full.server.sync.delete("ddq:heartbeat:{jobs}")
-    file.write_text(json.dumps(json.loads(file.read_text()), indent=2, sort_keys=True), encoding)
+    reformatted = json.dumps(json.loads(file.read_text()), indent=2, sort_keys=True)
+    file.write_text(reformatted, "utf-8-sig")
     flush(full)
     assert (await ddq("restore")).status == 0
     assert tasks(full.server) == before

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from ddq.node.local.config import Directives
+from ddq.text import read_pem
 
 _CLIENT_AUTH = {"no": ssl.CERT_NONE, "optional": ssl.CERT_OPTIONAL}
 
@@ -78,11 +79,17 @@ class Tls:
             ca_folder,
             _CLIENT_AUTH.get(client_auth, ssl.CERT_REQUIRED),
         )
+        files = (server.cert_file, server.key_file, tls.client.cert_file, tls.client.key_file)
+        for file in dict.fromkeys(filter(None, (*files, ca_file))):
+            try:
+                # OpenSSL would read a file of any size, and does not say what is wrong with it.
+                read_pem(Path(file))
+            except OSError as error:
+                raise ValueError(f"cannot load the TLS file {file}: {error.strerror}") from None
         try:
             tls.server_context()
             tls.client_context()
         except OSError as error:
-            files = (server.cert_file, server.key_file, tls.client.cert_file, tls.client.key_file)
             names = ", ".join(dict.fromkeys(filter(None, (*files, ca_file, ca_folder))))
             raise ValueError(f"cannot load the TLS files {names}: {error}") from None
         return tls

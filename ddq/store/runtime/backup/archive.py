@@ -7,6 +7,7 @@ in JSON, which have one topic and no key sizes.
 from __future__ import annotations
 
 import base64
+import codecs
 import hashlib
 import io
 import json
@@ -235,14 +236,15 @@ def open_backup(path: Path) -> Iterator[Backup]:
 
 def _may_be_json_backup(start: bytes) -> bool:
     """Return whether to parse a file as JSON, which takes twice its size in memory."""
-    # Without the zeros, UTF-16 looks like ASCII. PowerShell redirects output as UTF-16.
-    text = start.replace(b"\x00", b"").lstrip(b"\xef\xbb\xbf\xff\xfe \t\r\n")
-    return text.startswith(b"{") and (len(start) < _START_BYTES or bool(_JSON_KEYS.search(text)))
+    text = start.removeprefix(codecs.BOM_UTF8).lstrip()
+    is_object = text.startswith(b"{") and b"\0" not in text
+    return is_object and (len(start) < _START_BYTES or bool(_JSON_KEYS.search(text)))
 
 
 def _foreign(path: Path) -> InvalidArgument:
     return InvalidArgument(
-        f"{path} is not a backup of topics; give a file that `ddq store backup` wrote"
+        f"{path} is not a backup of topics; give a file that `ddq store backup` wrote. A backup in "
+        "JSON must be UTF-8; convert one from PowerShell with `iconv -f UTF-16 -t UTF-8`"
     )
 
 
@@ -383,7 +385,7 @@ def _read_json(file: IO[bytes], start: bytes) -> tuple[Any, str]:
     """Return the document and the hash of a file, with at most two copies of it in memory."""
     content = start + file.read()
     digest = hashlib.sha256(content).hexdigest()
-    text = content.decode(json.detect_encoding(start))
+    text = content.decode("utf-8-sig")
     del content
     return json.loads(text), digest
 
