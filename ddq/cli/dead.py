@@ -124,7 +124,7 @@ async def redrive(
             await triage.change(client, scan, delete=False, as_json=as_json)
             return
         with status_line(f"redriving dead tasks in {topic}"):
-            results = await _in_batches(client.redrive, topic, ids or [])
+            results = await _in_batches(client.redrive, topic, list(dict.fromkeys(ids or [])))
     _report(topic, results, "redrove", "redriven", as_json=as_json)
 
 

@@ -233,8 +233,8 @@ def enqueue(
         async with connected(address, timeout, access) as client:
             try:
                 await send_all(client)
-            except (CommandError, DdqError):
-                report.cut_short()
+            except (CommandError, DdqError, OSError) as error:
+                report.cut_short(error)
                 raise
             except asyncio.CancelledError:
                 report.interrupted()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import sys
+from typing import Any
 
 import typer
 
@@ -34,6 +34,7 @@ class Report:
         self._has_ended_ids = False
         self._first_failure: ExitCode | None = None
         self._last_name: str | None = None
+        self._documents: list[dict[str, Any]] = []
 
     def done(self, source: Source, task: NewTask, result: ItemResult[Enqueued]) -> None:
         """Report the server's answer for one payload."""
@@ -52,7 +53,7 @@ class Report:
         else:
             self._existed += 1
         if self._json:
-            emit({"topic": self._topic, "source": source.name, **plain(value)})
+            self._documents.append({"topic": self._topic, "source": source.name, **plain(value)})
         elif self._single:
             name = f"{self._topic}/{value.id}"
             say(_new(name, value) if is_new else _kept(name, value))
@@ -82,7 +83,10 @@ class Report:
                 problem = f"the payload is larger than {LIMITS.payload_max_bytes} bytes"
                 self.failed(source.name, problem, ExitCode.USAGE)
         self._last_name = batch[-1].name
-        sys.stdout.flush()
+        # Last, so that the counts are complete if stdout fails.
+        documents, self._documents = self._documents, []
+        for document in documents:
+            emit(document)
 
     def unconfirmed(self, batch: list[Source]) -> None:
         """Report a batch whose results are not all known."""
@@ -94,13 +98,15 @@ class Report:
         """Return the text of the status line."""
         return f"enqueueing to {self._topic}: {self._created + self._existed:,} confirmed"
 
-    def cut_short(self) -> None:
+    def cut_short(self, error: Exception) -> None:
         """Say how far the command came before an error."""
         if self._last_name and not self._single:
             complain(
                 f"stopped after enqueueing {tasks_text(self._created)}{self._existed_text()}, "
                 f"and left out the input after {self._last_name}, because of this error:"
             )
+            if isinstance(error, BrokenPipeError):
+                complain("stdout was closed")
 
     def interrupted(self) -> None:
         """Print the totals, and say how far the command came before a signal."""

@@ -103,7 +103,8 @@ async def cancel(
                         client, topic, key, revoke_lease=revoke_lease, as_json=as_json
                     )
             return
-        results, running = await cancel_ids(client, topic, ids or [], revoke_lease=revoke_lease)
+        ids = list(dict.fromkeys(ids or []))
+        results, running = await cancel_ids(client, topic, ids, revoke_lease=revoke_lease)
     first = None
     for result in results:
         if result.error is not None:

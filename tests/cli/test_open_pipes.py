@@ -36,3 +36,14 @@ async def test_input_that_keeps_coming_fills_its_batches(monkeypatch, size_bytes
     monkeypatch.setattr("ddq.cli.batches._FILL_S", TIMEOUT_S)
     batches = Batches(iter([Source("a", bytes(size_bytes))] * sum(counts)), Event())
     assert [len(await batches.take()) for _ in range(4)] == [*counts, 0]
+
+
+def test_a_closed_stdout_names_the_input_that_was_left_out(live, topic):
+    command = ("enqueue", topic, "--lines", "-", "--json")
+    with spawn(*command, stdin=subprocess.PIPE, bufsize=0) as process:
+        process.stdout.close()
+        process.stdin.write(b"one\ntwo\n")
+        assert process.wait(TIMEOUT_S) == 141
+        said = process.stderr.read().decode()
+    assert "after enqueueing 2 tasks, and left out the input after -:2" in said
+    assert said.endswith("ddq: stdout was closed\n")

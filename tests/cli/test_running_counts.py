@@ -41,3 +41,9 @@ def test_json_has_the_count(run, command):
 @pytest.mark.parametrize("command", ["purge", "delete"])
 def test_the_question_has_the_count(run, command):
     assert "3 tasks (2 running)" in run(f"topics {command} TOPIC").err
+
+
+def test_a_repeated_id_counts_once(run):
+    ran = run("cancel TOPIC a c a --revoke-lease --json")
+    assert [(each["id"], each["running"]) for each in ran.documents] == [("a", True), ("c", False)]
+    assert run("dead redrive TOPIC c c").err == run("dead redrive TOPIC c").err
