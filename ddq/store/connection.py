@@ -28,7 +28,7 @@ class NotSentError(Exception):
 
 
 class ReplyLostError(Exception):
-    """The commands were, or may have been, sent, and the answer did not come."""
+    """The commands may have run, but their replies did not arrive."""
 
 
 class Connection(Protocol):
@@ -47,11 +47,10 @@ class Connection(Protocol):
 
 
 class RedisConnection:
-    """A Connection that redis-py opens, and over which this module talks.
+    """A Connection whose socket redis-py opens, since it knows addresses, TLS and passwords.
 
-    redis-py knows addresses, TLS and passwords. Its own ``send`` would repeat a script that has
-    timed out, and only the caller knows whether that is safe. It also passes a reply through eight
-    coroutines, where this module needs one.
+    The commands bypass redis-py. It would retry a script that has timed out, and only the caller
+    knows whether that is safe. It also passes a reply through eight coroutines instead of one.
     """
 
     def __init__(self, make: Callable[[], AbstractConnection]) -> None:
@@ -86,7 +85,7 @@ class RedisConnection:
             raise NotSentError(
                 "the connection to the store was closed while it was being established"
             )
-        # redis-py has no public name for it.
+        # redis-py has no public name for the transport.
         transport: Any = driver._writer.transport  # type: ignore[union-attr]  # noqa: SLF001
         return Exchange(transport)
 
@@ -136,7 +135,7 @@ class Exchange(asyncio.Protocol):
             timer.cancel()
 
     def data_received(self, data: bytes) -> None:
-        """Called by the transport."""
+        """Parse the replies that have arrived."""
         self._reader.feed(data)
         try:
             while (reply := self._reader.gets()) is not _INCOMPLETE:
@@ -150,8 +149,8 @@ class Exchange(asyncio.Protocol):
             # A store sends an error before it closes the connection.
             self._fail(f"the store sent {reply!r:.80} although no command was pending")
         elif isinstance(reply, redis.exceptions.ConnectionError):
-            # A store that still loads its data rejects every command before it runs. One that
-            # begins to load in the middle has run those that it answered.
+            # A store that is loading its data runs no command. If it began to load in the middle of
+            # the pipeline, the earlier commands have run.
             is_loading = isinstance(reply, redis.exceptions.BusyLoadingError)
             self._fail(_describe(reply), sent=bool(self._replies) or not is_loading)
         else:
@@ -160,7 +159,7 @@ class Exchange(asyncio.Protocol):
                 self._all.set_result(self._replies)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Called by the transport."""
+        """Fail the pipeline in flight, whose commands may have run."""
         self._fail(_describe(error) if error is not None else "the store closed the connection")
 
     def _expire(self) -> None:
@@ -184,7 +183,7 @@ BARRIERS = {"WAIT", "WAITAOF"}
 
 
 class MeteredConnection:
-    """A Connection that counts its sends."""
+    """A Connection that counts and times its sends."""
 
     def __init__(self, inner: Connection, metrics: Metrics) -> None:
         self._inner = inner

@@ -65,7 +65,7 @@ class OperatorApi:
         return KeyProgress(cancelled, running, progress.done, tuple(each.receipt for each in last))
 
     async def redrive_all(self, topic: Topic, call: Call) -> Progress:
-        """Gives every task that was dead at the first call of the request a new run.
+        """Give every task that was dead at the first call of the request a new run.
 
         A shard that fails does not keep the others from their turn.
 
@@ -84,7 +84,7 @@ class OperatorApi:
     async def redrive(
         self, topic: Topic, task_ids: Sequence[str], call: Call
     ) -> list[Outcome[int]]:
-        """Gives the named dead tasks a new run; the value of each outcome is 1 if done.
+        """Give the named dead tasks a new run; the value of each outcome is 1 if done.
 
         A shard whose script failed gives that error to its tasks, and to no others.
 
@@ -117,7 +117,7 @@ class OperatorApi:
     async def delete_dead(
         self, topic: Topic, task_id: str, expected_revision: int | None, call: Call
     ) -> tuple[int, Receipt]:
-        """Ends a dead task as purged; returns its revision.
+        """Purge a dead task, and return its revision.
 
         Raises:
             TaskNotFound, TaskNotDead, RevisionMismatch: nothing changed.
@@ -151,7 +151,7 @@ class OperatorApi:
         return _unless_all_failed(outcomes)
 
     async def purge(self, topic: Topic, call: Call, *, while_deleting: bool = False) -> Progress:
-        """Ends every task that the topic held at the first call of the request as purged.
+        """Purge every task that the topic held at the first call of the request.
 
         Raises:
             WriteOutcomeUnknown: the cut was drawn on some shards only, or nothing was collected.
@@ -161,7 +161,7 @@ class OperatorApi:
         return await self._walk(topic, "purge", steps, call, while_deleting=while_deleting)
 
     async def delete_topic(self, topic: Topic, call: Call) -> Progress:
-        """Ends every task as purged and forgets the topic.
+        """Purge every task, and remove the topic from the registry.
 
         Raises:
             WriteOutcomeUnknown: the deletion has begun; it continues when it is called again.
@@ -169,7 +169,7 @@ class OperatorApi:
         """
         steps = Steps(f"the deletion of topic {topic.name!r}")
         topic = await steps.take(self._topics.mark_deleting(topic, call))
-        # One walk for all calls of this deletion: nothing new comes to a topic that is going.
+        # One walk for all calls of this deletion: a topic that is being deleted gets no tasks.
         own = replace(call, request_id=f"delete {topic.uid.hex()}")
         progress = await self._walk(topic, "purge", steps, own, while_deleting=True)
         if progress.done:

@@ -1,4 +1,4 @@
-"""What an operator does to the store: accepting a loss, and resetting a clock mark."""
+"""Lets an operator accept a loss of confirmed writes, and reset a shard's clock mark."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class RecoveryApi:
     """Runs the scripts that no server runs by itself.
 
     Args:
-        clock: the operator's; a recovery is numbered by it.
+        clock: the operator's clock, whose time numbers each accepted loss.
     """
 
     def __init__(self, topics: TopicRegistry, scripts: ScriptRunner, clock: Clock) -> None:
@@ -33,22 +33,22 @@ class RecoveryApi:
         self._clock = clock
 
     async def accept_rollback(self, topic: Topic, call: Call) -> None:
-        """Lets a topic's shards continue although they lost confirmed writes."""
+        """Let a topic's shards continue although they lost confirmed writes."""
         for index in range(topic.shards):
             await self.accept_rollback_of_shard(topic, index, call)
 
     async def accept_rollback_of_shard(self, topic: Topic, index: int, call: Call) -> None:
-        """The same for one shard."""
+        """Let one shard continue although it lost confirmed writes."""
         await self._scripts.run_on_shard(
             topic, index, "accept_rollback", [self._clock.now_ms()], call, while_deleting=True
         )
 
     async def accept_rollback_of_registry(self, call: Call) -> None:
-        """The same for the table of topics, and so for each topic that the table has lost."""
+        """Let the registry continue, and give up the topics that it has lost."""
         await self._topics.accept_rollback(self._clock.now_ms(), call)
 
     async def reset_clock(self, topic: Topic, call: Call) -> list[MarkReset]:
-        """Sets the mark of each of a topic's shards to the store's clock.
+        """Set the mark of each of a topic's shards to the store's clock.
 
         Raises:
             ClockUnsafe: the store's clock and this process's differ by too much.
@@ -56,7 +56,7 @@ class RecoveryApi:
         return [await self.reset_clock_of_shard(topic, at, call) for at in range(topic.shards)]
 
     async def reset_clock_of_shard(self, topic: Topic, index: int, call: Call) -> MarkReset:
-        """The same for one shard."""
+        """Set one shard's mark to the store's clock."""
         reply = await self._scripts.run_on_shard(
             topic, index, "reset_clock", [], call, while_deleting=True
         )

@@ -3,7 +3,7 @@
 import pytest
 
 from ddq.store.topology import Node, parse_store_url
-from ddq.store.topology.tls_contexts import share_context
+from ddq.store.topology.tls import share_context
 
 FILES = ("ca_file", "cert_file", "key_file")
 

@@ -8,7 +8,7 @@ from ddq.node.terms.observer import Observer
 from ddq.node.terms.plan import lacks_most_disks
 from ddq.store.sickness import Sickness, diagnose
 from ddq.store.term import is_majority
-from ddq.store.topology.replica_links import replica_lags_s
+from ddq.store.topology.info import replica_lags_s
 
 
 def newest(group: Group) -> str:

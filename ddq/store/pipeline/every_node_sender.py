@@ -28,8 +28,7 @@ from ddq.store.pipeline.sending import (
     wait_commands,
 )
 from ddq.store.topology import Node
-from ddq.store.topology.info import INFO_REPLICATION, info_fields
-from ddq.store.topology.replica_links import replica_lags_s
+from ddq.store.topology.info import INFO_REPLICATION, info_fields, replica_lags_s
 
 SILENT_S = 2
 """A replica reports once a second, so a replica with this lag has missed a report."""

@@ -8,6 +8,9 @@ sender adds (term_sender.py, every_node_sender.py).
 If a barrier gets too few confirmations, the pipeline's replies are held as *unconfirmed*. WAIT
 covers all earlier writes of its connection, so the next successful barrier releases them too. If
 the caller's deadline passes or the connection closes first, the caller gets WriteOutcomeUnknown.
+
+So does every request of a pipeline whose replies are lost, or whose master was demoted: the next
+master may or may not have its writes. Such a request is never sent again from here.
 """
 
 from __future__ import annotations
@@ -72,7 +75,8 @@ class GroupCommit:
             with Overloaded.
         queue_max_bytes: limit on the total size of pending requests and unconfirmed replies.
             Further requests fail with Overloaded, but a lone request is accepted at any size.
-        on_trouble: called with the reason when the node is unreachable or no longer acts as master.
+        on_trouble: called with the reason when the node is unreachable or no longer acts as master,
+            so that the topology looks for the master again.
         on_held: called for each reply that its own barrier did not confirm, with the seconds that
             it was held.
     """
@@ -278,6 +282,7 @@ class GroupCommit:
             return
         except DemotedError as error:
             self._refuse_unrun(batch, error)
+            # The other scripts have run, but no barrier can confirm them any more.
             self._fail(batch, WriteOutcomeUnknown(str(error)))
             return
         except asyncio.CancelledError:

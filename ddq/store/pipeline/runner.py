@@ -1,8 +1,10 @@
 """Runs the Lua scripts: the one step between the store's APIs and the group commit.
 
-A script is sent again only if it certainly has not run: its topic was stale, its connection was
+A script is sent again only if it certainly had no effect: its topic was stale, its connection was
 closed before the send, or its keys have moved. If its reply is lost, the caller gets
-WriteOutcomeUnknown. The client then retries, and the script recognizes the retry.
+WriteOutcomeUnknown. The client then retries (ddq/client/rpc), and the script recognizes the retry.
+
+``run_batch`` calls ``run_on_shard``, which calls ``run_checked``, which calls ``route``.
 """
 
 from __future__ import annotations
@@ -352,7 +354,7 @@ class ScriptRunner:
             group = pool.connections.get((node, level)) or pool.connect(node, level)
             try:
                 return await group.commit(script, keys, args, call.deadline_s, head)
-            except ConnectionRetiredError:
+            except ConnectionRetiredError:  # The node was demoted before the script was sent.
                 pool.drop(group)
             except NotHereError as error:  # only in a Cluster
                 redirect = pool.topology.redirected(node, error.reply)

@@ -1,25 +1,58 @@
-"""TLS connections to nodes that the store announces by IP address.
-
-Such a node's certificate may name its IP address, or only the host in the store's URL: some
-providers issue one certificate for the endpoint, and every node presents it. Either name proves
-that the node belongs to the store in the URL, so both are accepted.
-"""
+"""Opens TLS connections: shares their contexts, and accepts either of a node's names."""
 
 from __future__ import annotations
 
+import hashlib
 import ssl
+from functools import lru_cache
+from pathlib import Path
 from typing import Any
 
 import redis.exceptions
 from redis.asyncio.connection import SSLConnection
 
-from ddq.store.topology.tls_contexts import share_context
-
 _NAME_MISMATCHES = ("IP address mismatch", "Hostname mismatch")
+
+
+def share_context(connection: SSLConnection, name: str = "") -> None:
+    """Give a connection the context for the current contents of its files.
+
+    A new context loads the system's certificates, which blocks the event loop for 50 ms or more.
+    The checks of the store open a connection for each query.
+
+    Args:
+        name: the name that the caller makes the context verify, if any.
+    """
+    files = connection.ca_certs, connection.certfile, connection.keyfile
+    system = ssl.get_default_verify_paths()
+    identity = (name, system.capath, *map(_digest, (*files, system.cafile)))
+    connection.ssl_context = _context(files, identity, check_hostname=connection.check_hostname)
+
+
+@lru_cache(maxsize=32)
+def _context(files: tuple[str | None, ...], _identity: object, *, check_hostname: bool) -> Any:
+    ca_file, cert_file, key_file = files
+    return SSLConnection(
+        ssl_ca_certs=ca_file,
+        ssl_certfile=cert_file,
+        ssl_keyfile=key_file,
+        ssl_check_hostname=check_hostname,
+    ).ssl_context
+
+
+def _digest(path: str | None) -> bytes | None:
+    try:
+        return hashlib.sha256(Path(path).read_bytes()).digest() if path else None
+    except OSError:
+        return None  # The connection reports the error when it loads the file.
 
 
 class AliasedSSLConnection(SSLConnection):
     """An SSLConnection that accepts a certificate for any of several names.
+
+    The certificate of a node that the store announces by IP address may name that address, or only
+    the host in the store's URL: some providers issue one certificate for the endpoint, and every
+    node presents it. Either name proves that the node belongs to the store in the URL.
 
     The ssl module verifies one name per handshake, so the names are tried in turn. Nothing is sent
     before a handshake has succeeded.

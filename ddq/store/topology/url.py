@@ -24,8 +24,7 @@ from redis.exceptions import AuthenticationError
 
 from ddq.paths import data_folder, expand_path
 from ddq.store.topology.node import FORM, AddressMap, Node, parse_address_map, parse_node
-from ddq.store.topology.tls import AliasedSSLConnection
-from ddq.store.topology.tls_contexts import share_context
+from ddq.store.topology.tls import AliasedSSLConnection, share_context
 from ddq.text import SECRET_MAX_KIB, read_pem, read_text
 
 FORMS = (

@@ -50,7 +50,7 @@ from ddq.store.runtime.checks.sick_nodes import (
 from ddq.store.runtime.checks.terms import NO_TERMS, of_terms
 from ddq.store.sickness import Sickness
 from ddq.store.topology import Node, SentinelState, SentinelTopology, Topology, info_fields
-from ddq.store.topology.replica_links import replica_lags_s
+from ddq.store.topology.info import replica_lags_s
 from ddq.store.unsafe_settings import shows_config
 
 

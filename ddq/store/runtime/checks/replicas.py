@@ -15,7 +15,7 @@ from ddq.store.pipeline.single_node import REMEDY
 from ddq.store.runtime.checks.findings import Finding, listed
 from ddq.store.runtime.checks.server_settings import MAX_LAG_S
 from ddq.store.topology import Node
-from ddq.store.topology.replica_links import replica_lags_s
+from ddq.store.topology.info import replica_lags_s
 
 LOOKUP_TIMEOUT_S = 1.0
 _DETACH = {
