@@ -17,7 +17,7 @@ from ddq.server.overload.admission import Admission
 from ddq.server.services.queue import QueueService
 from ddq.server.transport.dispatch import Registrar
 from ddq.server.transport.handler import CallFactory, servicer
-from ddq.store.schema.records import content_digest
+from ddq.store.schema.codec import content_digest
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import delay_queue_service_pb2_grpc, task_pb2
 from models import operations as ops

@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ddq.errors import StoreMalformed
+from ddq.store.schema.codec import content_digest
 from ddq.store.schema.records import (
-    content_digest,
     lease_token,
     pack_head,
     pack_headers,

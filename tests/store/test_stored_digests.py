@@ -3,7 +3,8 @@
 import pytest
 
 from ddq.server.services.decode import TaskReader
-from ddq.store.schema.records import content_digest, pack_headers
+from ddq.store.schema.codec import content_digest
+from ddq.store.schema.records import pack_headers
 from ddq.v1 import delay_queue_service_pb2 as pb
 from tests.support.queue import call
 

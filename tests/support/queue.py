@@ -11,9 +11,10 @@ from ddq.errors import DdqError
 from ddq.store.operator_api import KeyProgress, Progress
 from ddq.store.pipeline.runner import Call
 from ddq.store.scheduler_api import Leadership, Moved, Survey
+from ddq.store.schema.codec import content_digest
 from ddq.store.schema.keys import ShardId
 from ddq.store.schema.options import pack_options
-from ddq.store.schema.records import content_digest, pack_topic_policy
+from ddq.store.schema.records import pack_topic_policy
 from ddq.store.schema.types import (
     CancelItem,
     Changed,

@@ -15,8 +15,9 @@ from ddq.entropy import Clock, Entropy, uuid7
 from ddq.errors import InvalidArgument
 from ddq.server import validation as check
 from ddq.server.validation import Problems
+from ddq.store.schema.codec import content_digest
 from ddq.store.schema.options import Values, pack_options
-from ddq.store.schema.records import content_digest, pack_headers
+from ddq.store.schema.records import pack_headers
 from ddq.store.schema.types import (
     CancelItem,
     Content,

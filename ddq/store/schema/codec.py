@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import hashlib
 import logging
+import struct
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import Any
@@ -47,6 +49,8 @@ Args = list[str | bytes | int]
 _DEFAULTS = tuple(NewTask._field_defaults.values())
 """The values of a NewTask's last fields if the producer has set none of them."""
 
+_LENGTH = struct.Struct(">Q")
+
 _CONFLICT_MODES = {
     OnConflict.FAIL: "fail",
     OnConflict.RETURN_EXISTING: "existing",
@@ -57,11 +61,19 @@ _CONFLICT_MODES = {
 }
 
 
-def arguments(tasks: Sequence[NewTask], of_topic: RetryPolicy) -> Args:
-    """Return the arguments of enqueue.lua that follow the request_id, given the topic's policy."""
-    overrides = NO_OVERRIDES
+def content_digest(*parts: bytes) -> bytes:
+    """Return the first DIGEST_BYTES of the SHA-256 of the parts, each preceded by its length."""
+    framed: list[bytes] = []
+    for part in parts:
+        framed += (_LENGTH.pack(len(part)), part)
+    return hashlib.sha256(b"".join(framed)).digest()[:DIGEST_BYTES]
+
+
+def enqueue_arguments(request_id: str, tasks: Sequence[NewTask], topic: Topic) -> Args:
+    """Return the arguments of enqueue.lua."""
+    overrides, of_topic = NO_OVERRIDES, topic.settings.retry_policy
     policy = _packed_policy(overrides, of_topic)
-    args: Args = [pack_head(policy[0], b"")]
+    args: Args = [request_id, _plain_head(policy[0])]
     for task_id, task in zip(pack_ids([task.id for task in tasks]), tasks, strict=True):
         if task.retry_policy is not overrides:
             overrides = task.retry_policy
@@ -73,6 +85,11 @@ def arguments(tasks: Sequence[NewTask], of_topic: RetryPolicy) -> Args:
         when = value_ms if is_absolute else f"+{value_ms}"
         args += (task_id, when, task.digest[:DIGEST_BYTES], terms, headers + task.payload)
     return args
+
+
+@lru_cache(maxsize=256)
+def _plain_head(policy: bytes) -> bytes:
+    return pack_head(policy, b"")
 
 
 @lru_cache(maxsize=256)

@@ -36,7 +36,6 @@ payloads[SUCCESSOR_PREFIX + id], while the task's verdict is FOLLOWED:
 from __future__ import annotations
 
 import functools
-import hashlib
 import json
 import struct
 from collections.abc import Iterable, Mapping
@@ -73,7 +72,6 @@ _COMPACT_HEAD = struct.Struct(">BBI5xBBI16x")
 """Skips the incarnation and the digest. struct has no u40, so each is read as a u8 and a u32."""
 _COMPACT, _HAS_HEADERS, _OWN_POLICY = 128, 64, 63
 _LOW_BITS = 40
-_LENGTH = struct.Struct(">Q")
 _HEADERS_LENGTH = struct.Struct(">I")
 _CONTENT_HEAD = struct.Struct(">16sI")
 _STATE_HEAD = struct.Struct(">BBQQIIIQQBB")
@@ -142,14 +140,6 @@ def pack_functions(names: Iterable[str]) -> bytes:
     """Pack the names of expected functions, each behind its length."""
     parts = [name.encode()[:_FUNCTION_BYTES] for name in names]
     return b"".join([len(part).to_bytes() + part for part in parts])
-
-
-def content_digest(*parts: bytes) -> bytes:
-    """Return the first DIGEST_BYTES of the SHA-256 of the parts, each preceded by its length."""
-    framed: list[bytes] = []
-    for part in parts:
-        framed += (_LENGTH.pack(len(part)), part)
-    return hashlib.sha256(b"".join(framed)).digest()[:DIGEST_BYTES]
 
 
 @functools.lru_cache(maxsize=256)
