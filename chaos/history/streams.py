@@ -21,7 +21,7 @@ from chaos.history.reader import Type
 from chaos.history.recorder import Recorder
 from chaos.history.writer import HistoryWriter
 from ddq.client import Client, ItemResult, Lease, LeaseRef, LeaseStream, Released, StreamCall
-from ddq.client.codec.tasks import lease as read_lease
+from ddq.client.codec.leases import leases_of_reply
 from ddq.errors import DdqError
 from ddq.v1 import delay_queue_service_pb2 as pb
 
@@ -189,7 +189,7 @@ class RecordedCall:
             self._credit -= len(reply.tasks)
             if self._credit < 0:
                 raise RuntimeError(f"{-self._credit} tasks more than there was credit for")
-            leases = [convert.lease_value(read_lease(message)) for message in reply.tasks]
+            leases = [convert.lease_value(lease) for lease in leases_of_reply(reply)[0]]
             self._streams.end(self._begun.pop(self._replies_count), "ok", Retrieved(leases))
             if self._credit == 0:
                 self._ask_for_none(f"{self._subscription.request_id}/{self._replies_count}")

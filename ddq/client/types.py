@@ -1,15 +1,16 @@
-"""What goes into the client and what comes out: frozen values, no I/O.
+"""The arguments and results of the client's methods.
 
-Times are datetimes in UTC by the store's clock, spans are timedeltas. None means: not set, and in
-an argument: the documented default.
+Times are datetimes in UTC by the store's clock, and durations are timedeltas. In a result, None
+means "not set"; in an argument, it selects the documented default.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Any, Generic, TypeVar
+from functools import cached_property
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 from ddq.errors import DdqError
 from ddq.task import DropCause, Durability, OnConflict, ResultStatus, TaskState
@@ -172,27 +173,8 @@ class Task:
     first_due_time: datetime | None = None
 
 
-class _Unread:
-    """Fields that are read from a reply when they are asked for.
-
-    Attributes:
-        _read: reads a field by its name; unset where all fields were given.
-    """
-
-    __slots__ = ("_read",)
-    _read: Callable[[str], Any]
-
-    def __getattr__(self, name: str) -> Any:
-        # Called for a slot that is unset, and never again for the same one.
-        if name not in type(self).__slots__:
-            raise AttributeError(name)
-        value = self._read(name)
-        object.__setattr__(self, name, value)
-        return value
-
-
 @dataclass(frozen=True, slots=True)
-class LeaseRef(_Unread):
+class LeaseRef:
     """Identifies a lease. This is all that ack, nack, extend, release and snooze need.
 
     Attributes:
@@ -205,7 +187,7 @@ class LeaseRef(_Unread):
     token: bytes = field(repr=False)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Lease(LeaseRef):
     """A delivered task, which the caller may process until the lease expires.
 
@@ -227,72 +209,61 @@ class Lease(LeaseRef):
     topic_max_attempts: int | None = None
     has_topic_attempts: bool = False
 
-    @classmethod
-    def reading(cls, topic: str, task_id: str, token: bytes, read: Callable[[str], Any]) -> Lease:
-        """Create a lease that decodes its other fields on first use, by calling ``read(name)``."""
-        lease = object.__new__(cls)
-        put = object.__setattr__
-        put(lease, "topic", topic)
-        put(lease, "id", task_id)
-        put(lease, "token", token)
-        put(lease, "_read", read)
-        return lease
+    # A whole task is slow to decode, and few handlers need it. So leases_of_reply leaves ``task``
+    # unset. It sets ``_message`` and ``_decode`` instead, and fills in the cached properties.
+    _message = None
 
-    def _of_task(self, name: str) -> Any:
-        """A field of the task. All of the task need not be read for it, which costs ten times as
-        much."""
-        read: Callable[[str], Any] | None = getattr(self, "_read", None)
-        return getattr(self.task, name) if read is None else read(name)
+    if not TYPE_CHECKING:
 
-    @property
-    def due_time(self) -> datetime | None:
-        """When the task became due."""
-        value: datetime | None = self._of_task("due_time")
-        return value
-
-    @property
-    def deadline(self) -> datetime | None:
-        """The latest time at which the task may start, if it was enqueued with ``expire_after``."""
-        value: datetime | None = self._of_task("deadline")
-        return value
+        def __getattr__(self, name: str) -> Task:
+            if name != "task" or self._message is None:
+                raise AttributeError(f"'Lease' object has no attribute {name!r}")
+            return vars(self).setdefault(name, self._decode(self._message))
 
     @property
     def payload(self) -> bytes:
         """The task's payload."""
-        # Without a call of _of_task: every handler asks for this.
-        read: Callable[[str], Any] | None = getattr(self, "_read", None)
-        return (self.task.payload if read is None else read("payload")) or b""
+        # Not cached: the message holds a copy already.
+        return (self._message or self.task).payload or b""
 
-    @property
+    @cached_property
     def headers(self) -> Mapping[str, str]:
         """The task's headers."""
-        value: Mapping[str, str] = self._of_task("headers")
-        return value
+        return self.task.headers
 
-    @property
+    @cached_property
+    def due_time(self) -> datetime | None:
+        """When the task became due."""
+        return self.task.due_time
+
+    @cached_property
+    def deadline(self) -> datetime | None:
+        """The latest time at which the task may start, if it was enqueued with ``expire_after``."""
+        return self.task.deadline
+
+    @cached_property
     def attempt(self) -> int:
         """The number of this attempt. It starts at 1, and at 1 again after a redrive."""
-        value: int = self._of_task("attempt")
-        return value
+        return self.task.attempt
 
-    @property
+    @cached_property
+    def max_attempts(self) -> int | None:
+        """The ``max_attempts`` of the task's retry policy; None if the server did not say."""
+        return self.task.retry_policy.max_attempts if self.task.retry_policy else None
+
+    @cached_property
     def key_limit(self) -> int | None:
         """How many tasks with this task's key may be leased at once; None without a limit."""
-        value: int | None = self._of_task("key_limit")
-        return value
+        return self.task.key_limit
 
-    @property
+    @cached_property
     def has_delivery_limits(self) -> bool | None:
         """Whether the topic has a rate or concurrency limit; None if the server did not say."""
-        read: Callable[[str], Any] | None = getattr(self, "_read", None)
-        return None if read is None else read("has_delivery_limits")
+        return None
 
     @property
     def early(self) -> bool:
         """Whether the task was leased before its due time, by the store's clock."""
-        read: Callable[[str], Any] | None = getattr(self, "_read", None)
-        if read is not None:
-            return bool(read("early"))
         store_time, due_time = self.receipt.store_time, self.due_time
         return store_time is not None and due_time is not None and store_time < due_time
 

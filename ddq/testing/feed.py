@@ -37,6 +37,8 @@ _stats = Client.stats
 class Feed(Observer):
     """Leases the tasks of a run. It stops the worker that it observes after the last one."""
 
+    allows_passing = False
+
     def __init__(self, timetable: Timetable, tasks: Sequence[Times]) -> None:
         self._timetable = timetable
         self._tasks = [*tasks]

@@ -9,7 +9,6 @@ import math
 import time
 from collections.abc import Callable, Iterable, Sequence
 from datetime import timedelta
-from operator import attrgetter
 
 from ddq.batching import Batcher, BatchPolicy, Entry, Pace
 from ddq.client import Acked, Client, ItemResult, Lease, NewTask, TaskState
@@ -35,10 +34,6 @@ from ddq.worker.results import ResultSender
 
 # The other modules of the worker share this logger, and so its filter.
 log = escaping_logger("ddq.worker")
-
-_deadline_s = attrgetter("_deadline_s")
-"""Job.deadline_s without a function call for each ack."""
-_key_limit = attrgetter("lease.key_limit")
 
 STOP_TIMEOUT_S = 5.0
 """The timeout of requests that may hold up a stopping worker after its grace period."""
@@ -130,7 +125,7 @@ class Completer:
         is_full = len(self._held) >= self._options.concurrency
         is_early = may_wait and not is_full and self._pace.must_wait(self._loop.time())
         # The next task of a limited key waits for this ack.
-        if is_early and not any(map(_key_limit, jobs)):
+        if is_early and not any(job.lease.key_limit for job in jobs):
             self._timer.fire_by(self._pace.next_s)
         else:
             self._timer.fire()
@@ -450,7 +445,7 @@ def _log_failure(job: Job, error: BaseException) -> None:
 
 def retry_timeout_s(jobs: Iterable[Job]) -> float:
     """Return how long to retry a request that reports these jobs: while any of the leases lasts."""
-    return _timeout_s(max(map(_deadline_s, jobs)) - time.monotonic())
+    return _timeout_s(max([job.deadline_s for job in jobs]) - time.monotonic())
 
 
 def _timeout_s(left_s: float) -> float:

@@ -73,8 +73,7 @@ class Execution:
         with _LOCK:
             if self.begun_s is None and not self._withdrawn:
                 now_s = time.monotonic()
-                lease_end_s = self.job._deadline_s  # noqa: SLF001 - saves a call for each task
-                if now_s < lease_end_s and now_s < self.task_deadline_s:
+                if now_s < self.job.deadline_s and now_s < self.task_deadline_s:
                     self.begun_s = now_s
                 else:
                     self._withdrawn = True

@@ -2,6 +2,8 @@
 
 A handler that returns normally costs no asyncio task and no timer in the worker's loop. Only an
 attempt that has to be stopped, released or reported by something other than a plain ack gets one.
+It also passes its slot straight to the next prefetched job, so that a batch of short handlers runs
+without a round trip to the worker's loop for each.
 """
 
 from __future__ import annotations
@@ -50,6 +52,7 @@ class Executor:
         unstarted_count: the jobs that were released because their handlers never began.
         observers: are told when handlers start, end or hang.
         hung: the handlers that ignore a stop request. They keep their leases.
+        is_stop_wanted: set by the thread that stops the worker, before this loop hears of it.
     """
 
     def __init__(
@@ -65,8 +68,10 @@ class Executor:
         self._handlers = handlers
         self._options = options
         self._outbox = outbox
-        self._running: dict[Execution, None] = {}
-        self._waiting: OrderedDict[Execution, None] = OrderedDict()
+        self._leased: dict[Execution, None] = {}
+        # Those of _leased that have no slot. The handlers' threads pop from it too, so each use has
+        # to be a single call.
+        self._waiting: OrderedDict[Execution, bool] = OrderedDict()
         self.hung: dict[Execution, StopReason] = {}
         self._abandoned: set[Execution] = set()
         self._overtime = asyncio.Event()
@@ -76,6 +81,7 @@ class Executor:
         self.changed = Wakeup()
         self.changed_s = self.last_ended_s = -math.inf
         self.unstarted_count = 0
+        self.is_stop_wanted = False
         self.observers: Sequence[Observer] = ()
         self.prefetch = Prefetch(options, self.changed.set)
 
@@ -88,14 +94,14 @@ class Executor:
 
         self.completer = Completer(client, options, self._tasks, settled, failed)
         self._heartbeater = Heartbeater(
-            client, options, self._leased, self._on_lost, self._on_overdue, on_failure
+            client, options, lambda: self._leased, self._on_lost, self._on_overdue, on_failure
         )
-        handlers.report_to(Mailbox(self._loop), self._on_ended)
+        handlers.report_to(Mailbox(self._loop), self._on_ended, self._pass_slot)
 
     @property
     def held_count(self) -> int:
         """The number of jobs that have a slot or wait for one."""
-        return len(self._running) - len(self._abandoned) + len(self._waiting)
+        return len(self._leased) - len(self._abandoned)
 
     @property
     def waiting_count(self) -> int:
@@ -105,19 +111,20 @@ class Executor:
     @property
     def is_busy(self) -> bool:
         """Whether any job has a slot, waits for one, or is being reported, and is not hung."""
-        count = len(self._running) + len(self._waiting) + self.completer.pending_count
-        return count > len(self.hung)
+        return len(self._leased) + self.completer.pending_count > len(self.hung)
+
+    @property
+    def _free_count(self) -> int:
+        # A slot that was passed on counts twice until the end of its first handler is reported.
+        return max(0, self._options.concurrency - self.held_count + len(self._waiting))
 
     def running(self) -> list[Execution]:
         """Return the executions that have a slot or are hung, oldest first."""
-        return [*self._running]
+        return [each for each in self._leased if each not in self._waiting]
 
     def held(self) -> list[Execution]:
         """Return the executions that have a slot or wait for one. Safe in any thread."""
-        return [each for each in self._leased() if each not in self._abandoned]
-
-    def _leased(self) -> list[Execution]:
-        return [*self._running, *self._waiting]
+        return [each for each in [*self._leased] if each not in self._abandoned]
 
     def _notify(self) -> None:
         self.changed_s = self._loop.time()
@@ -135,48 +142,67 @@ class Executor:
         executions = [Execution(job, beat_s, lease_s) for job in jobs]
         if self._overtime.is_set():
             for execution in executions:
-                self._release(execution)
+                self._release_without_slot(execution)
             return
         granted = first.lease.remaining
         leased_s = first.deadline_s + self._options.margin_s(granted) - granted.total_seconds()
         _set_task_deadlines(executions, leased_s)
         self.prefetch.delivered(executions)
-        free = self._options.concurrency - len(self._running) + len(self._abandoned)
-        self._start(executions[:free])
-        check_s = beat_s
+        for limit in {job.max_run for job in jobs}:
+            if limit:
+                self._max_run_timer.fire_by(now_s + limit.total_seconds())
+        free, check_s = self._free_count, beat_s
+        self._leased |= dict.fromkeys(executions)
         if waiting := executions[free:]:
-            self._waiting |= dict.fromkeys(waiting)
             self.prefetch.limit_waits(waiting, leased_s, now_s)
             check_s = min(check_s, *[execution.start_by_s for execution in waiting])
+            self._waiting |= dict.fromkeys(waiting, True)
         self._heartbeater.timer.fire_by(check_s)
+        self._start(executions[:free])
 
     def _start(self, executions: Sequence[Execution]) -> None:
-        if not executions:
-            return
-        for observer in self.observers:
-            observer.starting(executions)
-        self._running |= dict.fromkeys(executions)
-        self._handlers.start(executions, self._outbox)
-        for limit in {execution.job.max_run for execution in executions}:
-            if limit:
-                self._max_run_timer.fire_by(self._loop.time() + limit.total_seconds())
+        if self._waiting:
+            self._handlers.batch_reports()
+        if executions:
+            for observer in self.observers:
+                observer.starting(executions)
+            self._handlers.start(executions, self._outbox)
 
     def _fill_slots(self) -> None:
         """Give the slots that have become free to prefetched jobs."""
-        free = self._options.concurrency - len(self._running) + len(self._abandoned)
-        if free:
+        if free := self._free_count:
             self.prefetch.slot_freed()
-        if self._waiting:
-            now_s, ready = self._loop.time(), list[Execution]()
-            while self._waiting and len(ready) < free:
-                execution, _ = self._waiting.popitem(last=False)
-                if now_s < execution.start_by_s:
-                    ready.append(execution)
-                else:
-                    self._release(execution)
-            self._start(ready)
+        now_s, ready = self._loop.time(), list[Execution]()
+        while len(ready) < free and (execution := self._pop_waiting()):
+            if now_s < execution.start_by_s:
+                ready.append(execution)
+            else:
+                self._release_without_slot(execution)
+        self._start(ready)
+        if ready:
             self._outbox.flush()
         self._notify()
+
+    def _pass_slot(self, returned: Execution) -> Execution | None:
+        """Return the job that gets the slot of a handler that has returned. Safe in any thread."""
+        # A handler that was asked to stop may have lost its slot.
+        if self.is_stop_wanted or returned.task is not None:
+            return None
+        for observer in self.observers:
+            if not observer.allows_passing:
+                return None
+        if successor := self._pop_waiting():
+            if self._loop.time() >= successor.start_by_s:
+                successor.withdraw()  # it ends as NOT_STARTED
+            for observer in self.observers:
+                observer.passed(returned, successor)
+        return successor
+
+    def _pop_waiting(self) -> Execution | None:
+        try:
+            return self._waiting.popitem(last=False)[0]
+        except KeyError:
+            return None
 
     # Finishing
 
@@ -190,8 +216,8 @@ class Executor:
                 execution.outcome = None if execution.ended.is_set() else outcome
                 execution.ended.set()
                 self.hung.pop(execution, None)
-            elif execution in self._running:
-                del self._running[execution]
+            elif execution in self._leased:
+                del self._leased[execution]
                 execution.keeps_lease = False
                 job = execution.job
                 if outcome is RETURNED and job.next_run is None:
@@ -215,19 +241,24 @@ class Executor:
 
     def release_prefetched(self) -> None:
         """Release the jobs that wait for a slot."""
-        for execution in [*self._waiting]:
-            self._release(execution)
+        while execution := self._pop_waiting():
+            self._release_without_slot(execution)
 
     def _release(self, execution: Execution) -> None:
-        """Release a job whose handler will not begin; its attempt does not count."""
+        """Release a job that was withdrawn; its attempt does not count."""
+        if self._waiting.pop(execution, False):
+            self._release_without_slot(execution)
+            return
         # Not left to the task: the heartbeater could release the job again before that runs.
         execution.keeps_lease = False
         self.unstarted_count += 1
-        if execution in self._running:
-            self._take_over(execution, self.completer.complete(execution.job, NOT_STARTED))
-        else:
-            self._waiting.pop(execution, None)
-            self.completer.complete_soon(execution.job, NOT_STARTED)
+        self._take_over(execution, self.completer.complete(execution.job, NOT_STARTED))
+
+    def _release_without_slot(self, execution: Execution) -> None:
+        execution.keeps_lease = False
+        self.unstarted_count += 1
+        self._leased.pop(execution, None)
+        self.completer.complete_soon(execution.job, NOT_STARTED)
 
     def _on_overdue(self, execution: Execution) -> None:
         is_prefetched = execution in self._waiting
@@ -247,7 +278,7 @@ class Executor:
         execution.job.is_given_up = True
         if execution.withdraw():
             self._release(execution)
-        elif execution.task is None and execution in self._running:
+        elif execution.task is None and execution in self._leased:
             self._take_over(execution, self._stop(execution, StopReason.LOST))
 
     def _take_over(self, execution: Execution, work: Coroutine[Any, Any, None]) -> None:
@@ -255,7 +286,7 @@ class Executor:
 
         def free_slot(_: object) -> None:
             execution.keeps_lease = False
-            del self._running[execution]
+            del self._leased[execution]
             self._abandoned.discard(execution)
             self._fill_slots()
 
@@ -270,7 +301,7 @@ class Executor:
         self.completer.is_overtime = True
         self._overtime.set()
         self.release_prefetched()
-        for execution in [each for each in self._running if each.task is None]:
+        for execution in [each for each in self._leased if each.task is None]:
             if execution.withdraw():
                 self._on_overdue(execution)
             else:
@@ -279,7 +310,7 @@ class Executor:
     async def finish(self) -> None:
         """Stop all handlers, then wait a limited time for their results to be reported."""
         self.end_grace()
-        timeout_s = max(map(_clean_up_s, self._running), default=0.0) + STOP_TIMEOUT_S
+        timeout_s = max(map(_clean_up_s, self._leased), default=0.0) + STOP_TIMEOUT_S
         if not await self.changed.until(lambda: not self.is_busy, timeout_s):
             self.completer.abort()
             await self.changed.until(lambda: not self.is_busy)
@@ -290,12 +321,12 @@ class Executor:
 
     async def close(self) -> None:
         """After ``finish``, keep the leases of hung handlers until their results are reported."""
-        await self.changed.until(lambda: not self._running)
+        await self.changed.until(lambda: not self._leased)
         await self._heartbeater.close()
 
     def _stop_overruns(self) -> None:
         now_s = self._loop.time()
-        for execution in self._running:
+        for execution in self._leased:
             limit = execution.job.max_run
             if limit is None or execution.task is not None:
                 continue
@@ -407,10 +438,7 @@ def _set_task_deadlines(executions: Sequence[Execution], leased_s: float) -> Non
     """Convert the deadlines of tasks that were leased at the local time ``leased_s``."""
     for execution in executions:
         lease = execution.job.lease
-        # This runs for every task, and lease.deadline would cost two more calls.
-        read = getattr(lease, "_read", None)
-        deadline = lease.deadline if read is None else read("deadline")
-        if deadline is not None and (store_time := lease.receipt.store_time):
+        if (deadline := lease.deadline) and (store_time := lease.receipt.store_time):
             execution.task_deadline_s = leased_s + (deadline - store_time).total_seconds()
 
 

@@ -8,8 +8,6 @@ import contextvars
 import functools
 import inspect
 import math
-import queue
-import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -33,9 +31,13 @@ from ddq.worker.execution import (
 )
 from ddq.worker.forks import Forks, end_fork
 from ddq.worker.job import Job, Snooze, current_job
+from ddq.worker.threads import DaemonThreads, Work
 
 Handler = Callable[[Job], Awaitable[Any]] | Callable[[Job], Any]
 Ended: TypeAlias = tuple[Execution, Outcome]
+
+REPORT_DELAY_S = 0.002
+"""The end of a handler that has passed its slot on is reported within this time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,26 +88,41 @@ class Handlers:
         self._reported: deque[Ended] = deque()
         self._worker: Mailbox | None = None
         self._on_end: Callable[[Sequence[Ended]], None] = lambda _: None
+        self._pass_slot: Callable[[Execution], Execution | None] = lambda _: None
+        self._has_report_timer = False
         self.is_async = is_async(self._in_loop)
         self._threads = None if is_async(handler) else DaemonThreads(concurrency, "ddq-worker")
 
-    def report_to(self, worker: Mailbox, on_end: Callable[[Sequence[Ended]], None]) -> None:
-        """Pass the outcomes to ``on_end``, through the mailbox of the worker's loop."""
-        self._worker, self._on_end = worker, on_end
+    def report_to(
+        self,
+        worker: Mailbox,
+        on_end: Callable[[Sequence[Ended]], None],
+        pass_slot: Callable[[Execution], Execution | None],
+    ) -> None:
+        """Pass the outcomes to ``on_end``, through the mailbox of the worker's loop.
+
+        Args:
+            pass_slot: called in the thread of a handler that has returned. It may return an
+                execution to start in that slot.
+        """
+        self._worker, self._on_end, self._pass_slot = worker, on_end, pass_slot
 
     def start(self, executions: Sequence[Execution], outbox: Outbox) -> None:
         """Run the handler for each execution."""
-        if self._threads is None:
-            outbox.post(self._run_in_loop, executions, self._handler, self._context)
-            return
-        in_loop = []
-        for execution in executions:
-            if self._mixed is not None and self._mixed.is_async(execution.job):
-                in_loop.append(execution)
-            else:
-                self._threads.submit(functools.partial(self._run_in_thread, execution))
-        if in_loop:
+        if in_loop := self._start_sync(executions):
             outbox.post(self._run_in_loop, in_loop, self._in_loop, self._context)
+
+    def batch_reports(self) -> None:
+        """Fetch the next outcomes by a timer, so that handlers need not wake the worker's loop."""
+
+        def fire() -> None:
+            # Cleared first: a thread that finds it set has queued its outcome already.
+            self._has_report_timer = False
+            self._take_reported()
+
+        if not self._has_report_timer:
+            self._has_report_timer = True
+            asyncio.get_running_loop().call_later(REPORT_DELAY_S, fire)
 
     def cancel(self, execution: Execution) -> None:
         """Cancel an async handler; a sync handler has to check its job."""
@@ -134,9 +151,23 @@ class Handlers:
         if self._threads is not None:
             self._threads.close()
 
-    def _report(self, ended: Sequence[Ended]) -> None:
+    def _start_sync(self, executions: Sequence[Execution]) -> Sequence[Execution]:
+        """Give the sync handlers among these to the threads, and return the async ones."""
+        if self._threads is None:
+            return executions
+        in_loop = []
+        for execution in executions:
+            if self._mixed is not None and self._mixed.is_async(execution.job):
+                in_loop.append(execution)
+            else:
+                self._threads.submit(functools.partial(self._run_in_thread, execution))
+        return in_loop
+
+    def _report(self, ended: Sequence[Ended], *, frees_slot: bool = True) -> None:
         assert self._worker is not None
         self._reported.extend(ended)
+        if self._has_report_timer and not frees_slot:
+            return
         # A hung handler may finish after the worker's loop was closed.
         with contextlib.suppress(RuntimeError):
             self._worker.post(self._take_reported)
@@ -148,29 +179,46 @@ class Handlers:
 
     # In a handler's thread
 
-    def _run_in_thread(self, execution: Execution) -> None:
+    def _run_in_thread(self, execution: Execution) -> Work | None:
+        """Run a handler, and return the run that follows in its slot, if that needs a thread."""
+        if (outcome := self._call(execution)) is None:
+            return None
+        successor = self._pass_slot(execution) if outcome is RETURNED else None
+        self._report([(execution, outcome)], frees_slot=successor is None)
+        if successor is None:
+            return None
+        if self._mixed is not None and self._mixed.is_async(successor.job):
+            self._move_to_loop(successor, self._in_loop, self._context)
+            return None
+        return functools.partial(self._run_in_thread, successor)
+
+    def _call(self, execution: Execution) -> Outcome | None:
+        """Return the outcome of a sync handler, or None if it continues in the event loop."""
         if not execution.begin():
-            self._report([(execution, NOT_STARTED)])
-            return
-        context = self._context.copy()
-        context.run(current_job.set, execution.job)
+            return NOT_STARTED
+        job, context = execution.job, self._context.copy()
+        context.run(current_job.set, job)
         try:
-            result = context.run(self._handler, execution.job)
+            result = context.run(self._handler, job)
         except BaseException as error:  # noqa: BLE001 - SystemExit too is a failure of its task
             end_fork(self._process, error)
-            self._report([(execution, raised(error))])
-            return
+            return raised(error)
         end_fork(self._process, None)
-        if not inspect.isawaitable(result):
-            job = execution.job
-            outcome = RETURNED if job.failure is None else raised(job.failure)
-            self._report([(execution, STOPPED if job.saw_stop else outcome)])
-            return
-        # A sync wrapper of an async function returns a coroutine, which has not run yet.
+        if result is not None and inspect.isawaitable(result):
+            # A sync wrapper of an async function returns a coroutine, which has not run yet.
+            self._move_to_loop(execution, lambda _: result, context)
+            return None
+        if job.saw_stop:
+            return STOPPED
+        return RETURNED if job.failure is None else raised(job.failure)
+
+    def _move_to_loop(
+        self, execution: Execution, handler: Handler, context: contextvars.Context
+    ) -> None:
         try:
-            self._mailbox.post(self._run_in_loop, (execution,), lambda _: result, context)
+            self._mailbox.post(self._run_in_loop, (execution,), handler, context)
         except RuntimeError:
-            self._report([(execution, CANCELLED)])
+            self._report([(execution, CANCELLED if execution.begun_s else NOT_STARTED)])
 
     # In the application's loop
 
@@ -228,62 +276,19 @@ class Handlers:
         if len(self._ended) == 1:
             # An application that exits cancels all its asyncio tasks at once. One turn later the
             # worker has been told to stop, and does not count the cancellation as a failure.
-            self._app_loop.call_soon(self._report_ended)
+            self._app_loop.call_soon(self._report_ended, context=self._context.copy())
 
     def _report_ended(self) -> None:
         ended, self._ended = self._ended, []
-        self._report(ended)
+        passed = [self._pass_slot(each) for each, outcome in ended if outcome is RETURNED]
+        successors = [*filter(None, passed)]
+        self._report(ended, frees_slot=len(successors) < len(ended))
+        self._run_in_loop(self._start_sync(successors), self._in_loop, self._context)
 
     def _cancel_in_loop(self, execution: Execution) -> None:
         if execution.run is not None:
             execution.job.saw_stop = True
             execution.run.cancel()
-
-
-class DaemonThreads:
-    """A pool of up to ``count`` threads that do not keep the process alive.
-
-    ThreadPoolExecutor joins its threads at exit, so a handler that hangs would prevent the exit.
-    Threads are reused, so that thread-local state such as a database connection is too.
-    """
-
-    def __init__(self, count: int, name: str) -> None:
-        self._count = count
-        self._name = name
-        self._work: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
-        self._lock = threading.Lock()
-        self._started = self._busy = 0
-
-    def submit(self, function: Callable[[], None]) -> None:
-        """Run a function, which must not raise, in one of the threads."""
-        with self._lock:
-            self._busy += 1
-            if self._busy > self._started and self._started < self._count:
-                self._started += 1
-                name = f"{self._name}-{self._started}"
-                threading.Thread(target=self._run, name=name, daemon=True).start()
-        self._work.put(function)
-
-    def grow(self) -> None:
-        """Allow one more thread."""
-        with self._lock:
-            self._count += 1
-
-    def close(self) -> None:
-        """Make each thread exit once it is idle."""
-        with self._lock:
-            for _ in range(self._started):
-                self._work.put(None)
-
-    def _run(self) -> None:
-        while (function := self._work.get()) is not None:
-            try:
-                function()
-            finally:
-                with self._lock:
-                    self._busy -= 1
-            # Otherwise the last payload would stay in memory until the next task arrives.
-            del function
 
 
 def _failed(error: BaseException) -> Outcome:

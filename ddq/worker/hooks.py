@@ -15,8 +15,8 @@ from typing import ParamSpec, TypeVar
 
 from ddq.spawning import start_soon
 from ddq.worker import integrations
-from ddq.worker.handlers import DaemonThreads
 from ddq.worker.job import Job
+from ddq.worker.threads import DaemonThreads
 
 log = logging.getLogger("ddq.worker")
 

@@ -149,6 +149,8 @@ class Job:
 
     Attributes:
         lease: the task, and the token that lets this worker complete it.
+        deadline_s: the ``time.monotonic()`` at which the lease counts as lost; each heartbeat moves
+            it.
         max_run: the time limit of this attempt, from its function, its worker or its topic.
         occurrence: the time of the schedule that this run stands for, in UTC. It is the same in
             every attempt, and None for a task without a schedule.
@@ -201,7 +203,7 @@ class Job:
         self, lease: Lease, deadline_s: float, loop: asyncio.AbstractEventLoop | None = None
     ) -> None:
         self.lease = lease
-        self._deadline_s = deadline_s
+        self.deadline_s = deadline_s
         self._loop = loop
 
     @property
@@ -244,8 +246,7 @@ class Job:
 
     @property
     def _attempts_limit(self) -> float:
-        policy = self.lease.task.retry_policy
-        return self.max_attempts or (policy and policy.max_attempts) or math.inf
+        return self.max_attempts or self.lease.max_attempts or math.inf
 
     @property
     def due_time(self) -> datetime | None:
@@ -305,11 +306,6 @@ class Job:
                     self._lost_flag.set()
             flag = self._lost_flag
         return flag.wait(timeout_s) and self.is_lost
-
-    @property
-    def deadline_s(self) -> float:
-        """The ``time.monotonic()`` at which the lease counts as lost; each heartbeat moves it."""
-        return self._deadline_s
 
     def run_again(
         self,
@@ -403,12 +399,12 @@ class Job:
         """Return whether an ack would be sent within the lease. Only the worker calls this."""
         # After a pause of the process, the worker's thread may not have noticed the expiry yet.
         # A job from make_job has no loop, and nothing extends its lease.
-        has_expired = self._loop is not None and time.monotonic() >= self._deadline_s
+        has_expired = self._loop is not None and time.monotonic() >= self.deadline_s
         return not (self.saw_stop or self.is_given_up or has_expired)
 
     def prolong(self, deadline_s: float) -> None:
         """Record that the lease was extended. Only the worker calls this."""
-        self._deadline_s = max(self._deadline_s, deadline_s)
+        self.deadline_s = max(self.deadline_s, deadline_s)
 
     def lose(self) -> None:
         """Ask the handler to stop, from any thread. Only the worker calls this."""

@@ -13,6 +13,8 @@ class Observer:
 
     can_adopt = False
     """Whether the observer can end a handler, together with its process; see ``adopt``."""
+    allows_passing = True
+    """Whether a slot may go to the next job before ``ended`` is called; see ``passed``."""
 
     def opened(self, retire: Callable[[], None]) -> None:
         """Note that the start hooks have run, and that the worker is about to take tasks.
@@ -25,7 +27,13 @@ class Observer:
         """Note executions that have got a slot, before their handlers can begin."""
 
     def ended(self, ends: Sequence[Ended]) -> None:
-        """Note executions that have ended, before their slots are used again."""
+        """Note executions that have ended, before their free slots are used again."""
+
+    def passed(self, returned: Execution, successor: Execution) -> None:
+        """Note that a handler has returned and passed its slot on. This runs in its thread.
+
+        It replaces ``starting`` for the successor; ``ended`` still follows for both.
+        """
 
     def hung(self, execution: Execution) -> None:
         """Note a handler that runs on long after its max_run."""

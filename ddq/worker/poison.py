@@ -13,7 +13,7 @@ import logging
 import math
 import threading
 import weakref
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from datetime import timedelta
 
 from ddq.client import Lease
@@ -77,9 +77,7 @@ class _Rounds:
         """Return whether the task is at risk, and so must not run during the pause."""
         if is_suspect(lease) or _is_last(lease):
             return True
-        policy = lease.task.retry_policy
-        is_only_attempt = policy is not None and policy.max_attempts == 1
-        return not self.cleared_count and (is_only_attempt or lease.topic in self.topics)
+        return not self.cleared_count and (lease.max_attempts == 1 or lease.topic in self.topics)
 
     def update(self, now_s: float, paused_s: float = 0.0) -> None:
         """Count a pause, and the suspects of a round that has ended."""
@@ -193,7 +191,7 @@ class Isolator:
     def intercepts(self, leases: Sequence[Lease]) -> bool:
         """Return whether the leases must go to ``isolate`` instead of the executor."""
         rounds = self._rounds
-        if not (rounds.topics or self._involved or self._unseen or has_suspect(leases)):
+        if not (rounds.topics or self._involved or self._unseen or any(map(is_suspect, leases))):
             return False
         is_at_risk = rounds.protects if rounds.topics else is_suspect
         at_risk = {lease.topic for lease in leases if is_at_risk(lease)}
@@ -354,18 +352,7 @@ class Isolator:
 
 def _is_last(lease: Lease) -> bool:
     """Return whether this is a last retry. Holding back first attempts could stall a topic."""
-    policy = lease.task.retry_policy
-    return policy is not None and lease.attempt >= max(2, policy.max_attempts or math.inf)
-
-
-def has_suspect(leases: Iterable[Lease]) -> bool:
-    """Return whether any of the tasks is a suspect."""
-    for lease in leases:
-        # This runs for every task, and lease.attempt would cost two more calls.
-        read = getattr(lease, "_read", None)
-        if (read is None or read("attempt") > 1) and is_suspect(lease):
-            return True
-    return False
+    return lease.attempt >= max(2, lease.max_attempts or math.inf)
 
 
 def is_suspect(lease: Lease) -> bool:

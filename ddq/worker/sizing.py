@@ -91,11 +91,4 @@ class Sizing:
 def _any_at_risk(executions: Sequence[Execution]) -> bool:
     """Return whether any task has a near deadline or no attempt to spare."""
     near_s = executions[0].job.deadline_s + NEAR_DEADLINE_S
-    for execution in executions:
-        job = execution.job
-        # This runs for every task, and job.is_last_attempt would decode all of it.
-        read = getattr(job.lease, "_read", None)
-        is_last = job.is_last_attempt if read is None else read("is_last_attempt")
-        if is_last or execution.task_deadline_s < near_s:
-            return True
-    return False
+    return any(each.job.is_last_attempt or each.task_deadline_s < near_s for each in executions)

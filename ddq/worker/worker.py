@@ -322,6 +322,7 @@ class Worker:
             call_in(starting[1], self._limit_start)
         if (working := self._fetcher) is not None and self._stop_wanted:
             fetcher, loop = working
+            fetcher.executor.is_stop_wanted = True
             call_in(loop, fetcher.stop_now if self._stop_now_wanted else fetcher.stop)
 
     # In the application's loop

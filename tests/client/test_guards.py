@@ -73,5 +73,5 @@ async def test_results_say_that_the_task_was_cancelled(client: Client, server: F
 
 def test_a_task_has_its_cancel_and_its_first_due_time() -> None:
     marked = {"state": 3, "cancel_requested": True, "first_due_time": {"seconds": 60}}
-    task = convert.lease(pb.LeasedTask(task=marked)).task
+    task = convert.task(pb.LeasedTask(task=marked).task)
     assert (task.cancel_requested, task.first_due_time) == (True, datetime.fromtimestamp(60, UTC))

@@ -21,7 +21,7 @@ import ddq
 from ddq.access import AccessControl, Caller, rule_of
 from ddq.client import Client, NewTask
 from ddq.client.codec import tasks as convert
-from ddq.client.codec.batch import leases_of_reply
+from ddq.client.codec.leases import leases_of_reply
 from ddq.entropy import SystemClock, SystemEntropy
 from ddq.server.services import encode
 from ddq.server.services.decode import TaskReader

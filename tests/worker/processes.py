@@ -133,7 +133,8 @@ class Threads:
     def _run(self, turn, function):
         turn.acquire()
         try:
-            function()
+            if further := function():
+                self._queued.append(further)
         finally:
             self.grow()
             self._yielded.release()

@@ -41,7 +41,7 @@ class HeldHandlers:
         self.executions: list[Execution] = []
         self.end: Callable[[Sequence[Ended]], None] = lambda _: None
 
-    def report_to(self, _: Mailbox, on_end: Callable[[Sequence[Ended]], None]) -> None:
+    def report_to(self, _: Mailbox, on_end: Callable[[Sequence[Ended]], None], *__: Any) -> None:
         self.end = on_end
 
     def start(self, executions: Sequence[Execution], _: Outbox) -> None:

@@ -83,7 +83,11 @@ class ParentLink(Observer):
         self._sending = threading.Lock()
         self._worker: Worker | None = None
         self._retire: Callable[[], None] = lambda: None
-        self._started_count = self._running_count = 0
+        self._started_count = 0
+        self._running: set[Execution] = set()
+        # The count of starts and the memory limit need a turn between each two tasks of a slot.
+        limits = assignment.max_jobs, assignment.max_memory_bytes
+        self.allows_passing = limits == (None, None) and not assignment.reports_starts
         self._is_retiring = self._is_stop_wanted = self._has_dumped = False
         self._handed_over: list[Execution] = []
         self._address, self._access = "", Access()
@@ -156,12 +160,12 @@ class ParentLink(Observer):
 
     def starting(self, executions: Sequence[Execution]) -> None:
         """Count the handlers."""
-        self._running_count += len(executions)
+        self._running.update(executions)
         self._count(len(executions))
 
     def ended(self, ends: Sequence[Ended]) -> None:
         """Retire above the memory limit, before another task can add to the memory."""
-        self._running_count -= len(ends)
+        self._running.difference_update(execution for execution, _ in ends)
         self._count(-sum(outcome is NOT_STARTED for _, outcome in ends))
         if not self._is_retiring and (used_bytes := self._excessive_bytes()):
             log.warning(
@@ -199,7 +203,7 @@ class ParentLink(Observer):
         """Make sure that a stop hook or a leftover thread cannot prevent the replacement."""
         limit = self.assignment.max_jobs
         self._is_retiring |= limit is not None and self._started_count >= limit
-        self._report(drained=not (self._running_count or self._handed_over), **self._stats())
+        self._report(drained=not (self._running or self._handed_over), **self._stats())
         if any(execution.is_in_loop for execution in self._handed_over):
             # The handler blocks the event loop, so no stop hook can run.
             self._send({"exits_within_s": THREADS_MAX_S})
@@ -221,6 +225,10 @@ class ParentLink(Observer):
         asyncio.get_running_loop().call_later(STATS_PERIOD_S, self._report_periodically, beats + 1)
 
     # In any thread
+
+    def passed(self, returned: Execution, successor: Execution) -> None:  # noqa: ARG002
+        """Note the successor as running."""
+        self._running.add(successor)
 
     def _limit_exit(self) -> None:
         if self._handed_over or not self._is_stop_wanted:

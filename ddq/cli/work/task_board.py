@@ -48,11 +48,19 @@ class TaskBoard(Observer):
     def starting(self, executions: Sequence[Execution]) -> None:
         """List these tasks."""
         for execution in executions[: len(self._free)]:
-            lease, limit = execution.job.lease, execution.job.max_run
-            end_s = time.monotonic() + limit.total_seconds() if limit else math.inf
-            at = self._rows[execution] = self._free.pop()
-            names = lease.topic.encode(), lease.id.encode()
-            _ROW.pack_into(self._shared, at, *names, lease.payload, end_s, execution.lease_s)
+            self._write(execution, self._free.pop())
+
+    def passed(self, returned: Execution, successor: Execution) -> None:
+        """List a task in the row of its predecessor."""
+        if (at := self._rows.pop(returned, None)) is not None:
+            self._write(successor, at)
+
+    def _write(self, execution: Execution, at: int) -> None:
+        lease, limit = execution.job.lease, execution.job.max_run
+        end_s = time.monotonic() + limit.total_seconds() if limit else math.inf
+        self._rows[execution] = at
+        names = lease.topic.encode(), lease.id.encode()
+        _ROW.pack_into(self._shared, at, *names, lease.payload, end_s, execution.lease_s)
 
     def ended(self, ends: Sequence[Ended]) -> None:
         """Remove these tasks."""

@@ -8,7 +8,7 @@ from typing import Any
 
 from ddq.client.codec import tasks as convert
 from ddq.client.codec.arguments import wrong_type
-from ddq.client.codec.batch import ack_items
+from ddq.client.codec.leases import ack_items
 from ddq.client.rpc import methods
 from ddq.client.rpc.batch import Item, ItemRpc, results_of
 from ddq.client.rpc.call import Invoker

@@ -10,7 +10,7 @@ from typing import Any, Unpack
 from ddq import tracing
 from ddq.client.codec import tasks as convert
 from ddq.client.codec.arguments import by_task_id, listed
-from ddq.client.codec.batch import leases_of_reply
+from ddq.client.codec.leases import leases_of_reply
 from ddq.client.rpc import methods
 from ddq.client.rpc.batch import Item, ItemRpc
 from ddq.client.rpc.call import Invoker

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from enum import IntEnum
 from typing import Any, Protocol, TypeVar
@@ -402,57 +402,6 @@ def listed_time_s(task: values.Task) -> float:
         TaskState.LEASED: task.lease_expire_time,
     }.get(task.state, task.update_time)
     return time.timestamp() if time else 0.0
-
-
-def lease(message: queue_pb.LeasedTask) -> values.Lease:
-    """Decode a lease; most fields are read on first access."""
-    head = message.task
-    return values.Lease.reading(
-        head.topic,
-        head.id,
-        message.lease_token,
-        functools.partial(lease_field, message),
-    )
-
-
-def lease_field(message: queue_pb.LeasedTask, name: str) -> object:
-    """Decode one field or property of a lease."""
-    # A worker reads these of every lease, so they cost no further call.
-    if name == "deadline":
-        return time(message.task, name) if message.task.HasField("deadline") else None
-    if name == "is_last_attempt":
-        return 0 < message.task.retry_policy.max_attempts <= message.task.attempt
-    if name == "receipt":
-        return receipt(message.receipt)
-    if name == "remaining":
-        return _timedelta(message.lease_remaining)
-    return _LEASE_READERS[name](message)
-
-
-def _is_early(message: queue_pb.LeasedTask) -> bool:
-    store_time, due_time = time(message.receipt, "store_time"), time(message.task, "due_time")
-    return store_time is not None and due_time is not None and store_time < due_time
-
-
-_LEASE_READERS: Mapping[str, Callable[[queue_pb.LeasedTask], object]] = {
-    "task": lambda message: task(message.task),
-    "expire_time": lambda message: time(message, "lease_expire_time"),
-    "max_run": lambda message: span(message, "max_run"),
-    "has_delivery_limits": lambda message: (
-        message.has_delivery_limits if message.HasField("has_delivery_limits") else None
-    ),
-    "topic_max_attempts": lambda message: (
-        message.topic_max_attempts if message.HasField("topic_max_attempts") else None
-    ),
-    "has_topic_attempts": lambda message: message.has_topic_attempts,
-    # Of the task; handlers ask for these.
-    "due_time": lambda message: time(message.task, "due_time"),
-    "payload": lambda message: message.task.payload,
-    "headers": lambda message: dict(message.task.headers),
-    "attempt": lambda message: message.task.attempt,
-    "key_limit": lambda message: message.task.key_limit or None,
-    "early": _is_early,
-}
 
 
 def enqueued(result: queue_pb.EnqueueResult, given: task_pb2.Receipt) -> values.Enqueued:

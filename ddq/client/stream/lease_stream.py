@@ -39,9 +39,9 @@ NON_RETRYABLE = (InvalidArgument, Unauthenticated, PermissionDenied, Unimplement
 """Errors that no retry will change: the stream ends with them, unless a route is lost."""
 
 STREAM_MAX_BYTES = 8 * MIB
-"""Payloads and headers that may be in flight to a reader, unless it says otherwise."""
+"""The default limit for the payloads and headers in flight to a reader."""
 RECALLS_AT_END_MAX_COUNT = 4
-"""So many replies that may have been lost are asked for at the end: each may lease a new task."""
+"""A closing stream recovers at most this many replies, since each request may lease a new task."""
 HUNG_TIMEOUTS_S = (3.0, 3.0, 3.0, None)
 """The timeouts, in turn, for recovering the reply of a server that hangs. A proxy may send these
 calls to the same server. The last is the client's own timeout, which a large reply may need."""
@@ -144,7 +144,8 @@ class LeaseStream:
         self._is_withdrawing = self._is_prefetch = self._is_refused = False
         self._subscription: Subscription | None = None
         self._next: StreamCall | None = None
-        # Of replies that may have been lost
+        # The server gives reply number N the request id "{_stem}/{N}". _open_id is the id of a
+        # reply that may have been lost, and that Retrieve has yet to recover.
         self._stem = ""
         self._replies_count = 0
         self._open_id = ""
@@ -153,7 +154,7 @@ class LeaseStream:
         self._failures_count = self._unrouted_count = 0
         self._cut: asyncio.Task[Any] | None = None
 
-    # What a reader does
+    # For the reader
 
     @property
     def credit(self) -> int:
@@ -298,7 +299,7 @@ class LeaseStream:
                     {"leases_count": len(leases), "error": failure},
                 )
 
-    # Subscribing, again and again
+    # The background task that keeps a call open
 
     async def _run(self) -> None:
         try:
@@ -318,7 +319,7 @@ class LeaseStream:
                     task = asyncio.current_task()
                     if task is None or task.cancelling() or not self._closing.is_set():
                         raise
-                    # It was close() that cut a request off.
+                    # close() has cancelled a request, and not this task.
                 except DdqError as error:
                     if isinstance(error, NON_RETRYABLE) and not is_route_lost(error):
                         raise
@@ -371,7 +372,7 @@ class LeaseStream:
                 self._is_unary = True
                 return
             if not is_renewed:
-                # A server that stops ends each new call at once.
+                # A stopping server closes each new call at once.
                 await self._pause()
 
     async def _pause(self) -> None:
@@ -396,7 +397,7 @@ class LeaseStream:
         """Run one StreamRetrieve call to its end.
 
         Returns:
-            Whether this side has ended it.
+            Whether the client, and not the server, has closed the call.
 
         Raises:
             DdqError: it failed.
@@ -429,7 +430,7 @@ class LeaseStream:
             self._next = subscription.take_next()
             return subscription.ends
         except BaseException as error:
-            # Else the server has sent all that it leased: its status comes behind the replies.
+            # A definite status arrives after all replies, so it shows that none was lost.
             is_open = not (isinstance(error, DdqError) and error.definite)
             if is_open and subscription.open_credit > 0:
                 # It may have leased tasks, in a reply that was lost.
@@ -460,9 +461,9 @@ class LeaseStream:
     # By Retrieve
 
     async def _recall(self) -> None:
-        """Asks for the leases of replies that may have been lost, each by its request_id.
+        """Recover the replies that may have been lost, each by its request id.
 
-        If there was no such reply, new tasks may be leased, and none was lost after it.
+        If a reply never existed, its request may lease new tasks instead.
         """
         while self._open_id:
             timeout_s = next(self._timeouts_s, None)
@@ -473,7 +474,7 @@ class LeaseStream:
     async def _recall_at_end(self) -> None:
         """Recover lost replies while closing, leasing at most one new task for each.
 
-        A single task may be such a new one, or all that a lost reply had, with others behind it.
+        One task in a response is ambiguous: it may be new, or a lost reply that others follow.
         """
         ends_s = asyncio.get_running_loop().time() + END_S
         for _ in range(RECALLS_AT_END_MAX_COUNT):
@@ -483,7 +484,7 @@ class LeaseStream:
                 return
 
     def _recalled(self, leases: list[Lease]) -> None:
-        """Continues with the reply after the one that had these leases, if there may be one."""
+        """Move on to the next reply, if another may have been lost."""
         self._replies_count += 1
         is_last = not (leases and self._credit and self._stem)
         self._open_id = "" if is_last else self._next_id

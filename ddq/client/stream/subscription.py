@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 from ddq import tracing
-from ddq.client.codec.batch import leases_of_reply
+from ddq.client.codec.leases import leases_of_reply
 from ddq.client.types import Lease
 from ddq.config import LIMITS
 from ddq.entropy import Entropy
@@ -19,11 +19,11 @@ from ddq.v1 import delay_queue_service_pb2 as pb
 log = logging.getLogger("ddq.client")
 
 RENEW_S = 60.0
-"""A call is closed gracefully after this long, and the next one subscribes again: a server that
-no longer does anything, but still answers pings, is left by then."""
+"""A call is replaced after at most this long, so that the client leaves a server that answers
+pings but delivers nothing."""
 NEXT_S = 5.0
-"""How long a server may take to begin with the next call; then the old one is closed all the same.
-Until then the old one brings tasks: an overloaded server begins with new calls late."""
+"""The old call is closed when the next call is accepted, or after this long. An overloaded server
+accepts new calls late, and the old call delivers tasks meanwhile."""
 SILENT_S = 10.0
 """A call that has credit and gets no reply for this long is replaced early. Behind a proxy, nothing
 else tells a hung server from an empty topic."""
@@ -31,7 +31,7 @@ PROMPT_S = 1.0
 """A silent call is replaced only if the next call is accepted this quickly. Otherwise the servers
 may be overloaded, or a large reply may be filling a slow link."""
 END_S = 5.0
-"""A call whose requests are closed has to end within this time."""
+"""A call that the client has half-closed is cancelled after this long."""
 
 
 class StreamCall(Protocol):
@@ -58,17 +58,17 @@ class StreamCall(Protocol):
 
 
 class Subscription:
-    """A call, from its first message to its end.
+    """Sends credit and reads leases on one StreamRetrieve call.
 
     Args:
-        call: that nothing was written to.
-        open_next: begins the call that is to follow this one; raises DdqError.
-        max_bytes: payloads and headers that may be in flight.
-        entropy: says when the next call is opened.
+        call: a new call, without any request yet.
+        open_next: opens the replacement call; raises DdqError.
+        max_bytes: the maximum size of the payloads and headers in flight.
+        entropy: randomizes the time of the replacement.
 
     Attributes:
         open_credit: the tasks that the server may still lease.
-        ends: its client has ended it gracefully.
+        ends: the client has begun to close the call gracefully.
         has_hung: the server did not close the call in time after that.
         is_prefetch: the credit exceeds the reader's free slots.
         is_refused: the server leases no more, because the next task must not be prefetched.
@@ -100,7 +100,7 @@ class Subscription:
         self._next: StreamCall | None = None
 
     async def begin(self, subscription: pb.Subscription, credit: int) -> None:
-        """Subscribes, with credit for so many tasks."""
+        """Send the subscription, with the first credit."""
         self._credit = credit
         self.open_credit = min(credit, LIMITS.stream_credit_max_tasks)
         await self._call.write(
@@ -180,7 +180,7 @@ class Subscription:
         finally:
             self._sending = None
 
-    # The end
+    # Replacing and closing the call
 
     def take_next(self) -> StreamCall | None:
         """Hand over the replacement call, if the server has accepted it."""
@@ -188,7 +188,7 @@ class Subscription:
         return following
 
     def _renew_later(self) -> None:
-        # Not all at the same time: the calls of many clients would else end together.
+        # Randomized, or the calls of many clients would be replaced together.
         share, now_s = 0.5 + self._entropy.random() / 2, self._loop.time()
         self._renew_s = now_s + RENEW_S * share
         self._check_at(now_s + SILENT_S * (0.5 + share))
@@ -219,7 +219,7 @@ class Subscription:
                     return
             self._next, following = following, None
         except (DdqError, TimeoutError):
-            # An old call ends anyway: it would have no better luck with the server that it has.
+            # A silent call is kept and checked again. A call that has reached RENEW_S is closed.
             if is_early:
                 self._check_at(self._loop.time() + SILENT_S / 4)
                 return
@@ -244,13 +244,13 @@ class Subscription:
         self._call.cancel()
 
     async def _close_requests(self, sending: asyncio.Task[None] | None) -> None:
-        # One thing at a time is written.
+        # gRPC allows only one write at a time.
         if sending is not None:
             await asyncio.wait({sending})
         await self._call.close_requests()
 
     def cancel(self) -> None:
-        """Ends everything at once, also the next call unless it was taken."""
+        """Cancel this call, and the replacement call unless it was taken."""
         if self._timer is not None:
             self._timer.cancel()
         for task in (self._sending, self._ending, self._renewing):
