@@ -24,7 +24,6 @@ from ddq.server.services.admin import AdminService
 from ddq.server.services.merging import Merging
 from ddq.server.services.queue import QueueService
 from ddq.store.hints import parse_hint
-from ddq.store.pipeline.runner import Call
 from ddq.store.schema.records import unpack_task, unpack_topic
 from ddq.task import TopicSettings
 from tests.fuzz.calls import METHODS
@@ -60,7 +59,7 @@ def _services() -> dict[str, Any]:
         directory=_Unreachable(),
         scheduler=_Unreachable(),
         operator=_Unreachable(),
-        pool=_Unreachable(topology=_Unreachable()),
+        pool=_Unreachable(topology=_Unreachable(), connections=_Unreachable()),
         hints=_Unreachable(),
     )
     notifier: Any = _Unreachable(listen=lambda _: None, hints=_Unreachable(listen=lambda _: None))
@@ -76,7 +75,7 @@ def _services() -> dict[str, Any]:
 
 
 _SERVICES = _services()
-_CALL = Call(deadline_s=1e12, not_after_ms=2**52, request_id="")
+_CALL: Any = _Unreachable(deadline_s=1e12, not_after_ms=2**52, request_id="")
 _UNARY = [method for method in METHODS if not method.client_streaming]
 
 
