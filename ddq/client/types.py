@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from functools import cached_property
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
 from ddq.errors import DdqError
 from ddq.task import DropCause, Durability, OnConflict, ResultStatus, TaskState
@@ -211,7 +211,7 @@ class Lease(LeaseRef):
 
     # A whole task is slow to decode, and few handlers need it. So leases_of_reply leaves ``task``
     # unset. It sets ``_message`` and ``_decode`` instead, and fills in the cached properties.
-    _message = None
+    _message: ClassVar[Any] = None
 
     if not TYPE_CHECKING:
 

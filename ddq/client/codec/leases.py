@@ -53,14 +53,19 @@ def leases_of_reply(
 
 def _shared_fields(message: pb.LeasedTask) -> dict[str, object]:
     """Decode the fields that are equal in all leases from one script run."""
-    optional = "has_delivery_limits", "topic_max_attempts"
     return {
         "expire_time": convert.time(message, "lease_expire_time"),
         "remaining": convert.span(message, "lease_remaining") or timedelta(0),
         "receipt": convert.receipt(message.receipt),
         "max_run": convert.span(message, "max_run"),
         "_decode": convert.task,
-    } | {name: getattr(message, name) if message.HasField(name) else None for name in optional}
+        "has_delivery_limits": (
+            message.has_delivery_limits if message.HasField("has_delivery_limits") else None
+        ),
+        "topic_max_attempts": (
+            message.topic_max_attempts if message.HasField("topic_max_attempts") else None
+        ),
+    }
 
 
 def ack_items(leases: Sequence[LeaseRef]) -> bytes:
