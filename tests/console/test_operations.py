@@ -50,6 +50,7 @@ async def test_search_and_download_keep_to_the_topics_of_the_token(store_server,
         await visitor.post("/sign-in", {"token": narrow})
         found = await visitor.get("/search?id=+a+&topic=jobs")
         assert found.headers["location"] == "/task?topic=jobs&id=a"
-        assert "open a topic and search there" in (await visitor.get("/search?id=a")).body
+        everywhere = await visitor.get("/search?id=a")
+        assert everywhere.headers["location"] == "/task?topic=jobs&id=a"
         assert "Could not search payroll" in (await visitor.get("/search?id=a&topic=payroll")).body
         assert (await visitor.get("/task/payload?topic=payroll&id=a")).status == 403
