@@ -37,6 +37,11 @@ class _Session:
     used_s: float
 
 
+async def _present_token(client: Client) -> None:
+    """Make a call that needs a token, and that a server answers even while its store is down."""
+    await client.store_status(page_size=1)
+
+
 async def checks_tokens(connect: Connect) -> bool:
     """Whether the server refuses a token that it does not know.
 
@@ -45,7 +50,7 @@ async def checks_tokens(connect: Connect) -> bool:
     """
     client = connect(PROBE_TOKEN)
     try:
-        await client.topics_page(page_size=1)
+        await _present_token(client)
     except Unauthenticated:
         return True
     finally:
@@ -113,7 +118,7 @@ class Sessions:
 
     async def _check(self, client: Client) -> None:
         try:
-            await client.topics_page(page_size=1)
+            await _present_token(client)
         except PermissionDenied:
             # It is known, and may use some topics.
             pass
