@@ -86,13 +86,23 @@ def visit(browser: Browser, url: str) -> Iterator[str]:
         yield re.sub(r"(\w)\1{9,}", r"\1…", page)
 
 
-def test_long_names_fit_a_phone(browser: Browser, url: str) -> None:
+@pytest.fixture
+def phone(browser: Browser) -> Iterator[Browser]:
     screen = {"width": 390, "height": 800, "deviceScaleFactor": 1, "mobile": False}
     browser.devtools("Emulation.setDeviceMetricsOverride", **screen)
-    try:
-        assert {page: wide for page in visit(browser, url) if (wide := browser.run(TOO_WIDE))} == {}
-    finally:
-        browser.devtools("Emulation.clearDeviceMetricsOverride")
+    yield browser
+    browser.devtools("Emulation.clearDeviceMetricsOverride")
+
+
+def test_long_names_fit_a_phone(phone: Browser, url: str) -> None:
+    assert {page: wide for page in visit(phone, url) if (wide := phone.run(TOO_WIDE))} == {}
+
+
+def test_a_phone_opens_a_topic_at_its_top_with_the_chosen_tab(phone: Browser, url: str) -> None:
+    phone.open(f"{url}topic?name={TOPIC}&view=settings&done=limits")
+    assert phone.run("return scrollY") == 0
+    tab = phone.run("return document.querySelector('.tabs [aria-current]').getBoundingClientRect()")
+    assert 0 <= tab["left"] < tab["right"] <= 390
 
 
 def test_each_time_has_its_zone(browser: Browser, url: str) -> None:

@@ -51,8 +51,12 @@ document.addEventListener("input", ({ target }) => {
   document.getElementById("live").setAttribute("hx-get", location.pathname + query);
 });
 
-// On a narrow screen the chosen tab may be beyond the edge.
-document.querySelector(".tabs [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
+// On a narrow screen the chosen tab may be beyond the edge. Only its row scrolls: notices are above it.
+const tab = document.querySelector(".tabs [aria-current]");
+if (tab) {
+  const [own, row] = [tab, tab.parentElement].map((element) => element.getBoundingClientRect());
+  tab.parentElement.scrollBy((own.left + own.right - row.left - row.right) / 2, 0);
+}
 
 // The notice about an action belongs to the moment after it: a reload does not show it again.
 const address = new URL(location.href);
