@@ -27,6 +27,7 @@ from ddq.console.views import (
     page_of,
     path,
     read_form,
+    referring_page,
 )
 from ddq.diagnosis.diagnosis import diagnose_failure
 from ddq.errors import DdqError, Unauthenticated
@@ -123,7 +124,7 @@ class Console:
             # request, and sends it when the page loads itself again.
             return HTMLResponse(RELOAD)
         # An action or a download returns to the page that it was started from.
-        wanted = page_of(request.url) or _referring_page(request)
+        wanted = page_of(request.url) or referring_page(request)
         unsent = "yes" if wanted and request.method == "POST" else ""
         query = {"next": wanted if wanted != "/" else "", "unsent": unsent}
         return RedirectResponse(path("/sign-in", **query), 303)
@@ -167,11 +168,6 @@ class Console:
         response = RedirectResponse("/sign-in", 303)
         response.delete_cookie(self._cookie, httponly=True, samesite="strict", secure=self._secure)
         return response
-
-
-def _referring_page(request: Request) -> str:
-    address = request.headers.get("referer", "").partition(f"//{request.url.netloc}")[2]
-    return address if is_page(address) else ""
 
 
 async def _is_up(_: Request) -> Response:

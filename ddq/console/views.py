@@ -76,6 +76,12 @@ def page_of(url: URL) -> str:
     return address if is_page(address) else ""
 
 
+def referring_page(request: Request) -> str:
+    """Return the page of the console that a request was started from, if there is one."""
+    address = request.headers.get("referer", "").partition(f"//{request.url.netloc}")[2]
+    return address if is_page(address) else ""
+
+
 class Views:
     """Renders the templates.
 
@@ -110,6 +116,7 @@ class Views:
             "signed_in": signed_in,
             "title": "",
             "failed": status >= 500,
+            "origin": referring_page(request) if request.method == "POST" else "",
         }
         context |= values
         return HTMLResponse(self._environment.get_template(template).render(context), status)

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from ddq.app import App
-from ddq.client import Access, SyncClient
+from ddq.client import Access, RetryPolicy, SyncClient, TopicSettings
 from ddq.errors import TaskLeased
 from tests.e2e.conftest import Dev
 from tests.e2e.test_console import ENTER, console
@@ -158,7 +158,8 @@ def test_a_shorter_retention_first_gives_its_number(browser, visit, client):
 
 
 def test_limits_are_changed_and_the_others_stay(browser, visit, client):
-    client.create_topic("limits")
+    policy = RetryPolicy(2, initial_backoff=HOUR, max_backoff=2 * HOUR)
+    client.create_topic("limits", settings=TopicSettings(default_retry_policy=policy))
     visit("topic?name=limits&view=settings")
     browser.press("button", "Change limits…")
     assert not submits(browser, "\r")
@@ -175,6 +176,19 @@ def test_limits_are_changed_and_the_others_stay(browser, visit, client):
     saved = client.get_topic("limits").settings
     assert (saved.max_bytes, saved.max_leased, saved.max_leases_per_second) == (2 << 20, 7, 9)
     assert (saved.max_run, saved.default_retry_policy.max_attempts) == (timedelta(minutes=3), 4)
+    assert saved.default_retry_policy.initial_backoff == HOUR
+
+
+def test_a_refused_action_leads_back_to_its_page(browser, visit, client):
+    client.enqueue("refused", task_id="a", delay=HOUR)
+    visit("task?topic=refused&id=a")
+    browser.press("button", "Reschedule…")
+    choose(browser, "#local-time", f"{YEAR + 20}-07-01T09:00")
+    browser.press("dialog[open] button", "Reschedule")
+    browser.shows("h1", ["The server does not accept this request"])
+    browser.press("main a", "Back")
+    browser.shows("h1", ["a"])
+    assert len(browser.errors()) == 1
 
 
 @pytest.mark.parametrize("second_on", ["#reschedule [data-close]", "footer"])
