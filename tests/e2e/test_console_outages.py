@@ -187,8 +187,8 @@ async def test_a_sick_node_is_shown_and_an_action_outlasts_a_failover(
         assert node in row
 
     def open_the_dialog(url: str, client: SyncClient) -> None:
-        browser.shows(".notice.bad", [])
-        client.enqueue("mail", task_id="a", delay=HOUR)
+        # The server confirms nothing until it has read the node's settings again.
+        client.enqueue("mail", task_id="a", delay=HOUR, timeout_s=90)
         browser.open(f"{url}task?topic=mail&id=a")
         browser.press("button", "Cancel…")
 
@@ -213,10 +213,12 @@ async def test_a_sick_node_is_shown_and_an_action_outlasts_a_failover(
             dump.unlink(missing_ok=True)
             dump.mkdir()
             # Otherwise a replica that cannot save exits at the next write.
-            ignore = ("replica-ignore-disk-write-errors", "yes")
-            await cluster.command(sick, "CONFIG", "SET", "save", "1 0", *ignore)
+            ignore = "replica-ignore-disk-write-errors"
+            await cluster.command(sick, "CONFIG", "SET", "save", "1 0", ignore, "yes")
             await asyncio.to_thread(see_the_sick_node, url, sick.address)
             dump.rmdir()
+            await asyncio.to_thread(browser.shows, ".notice.bad", [])
+            await cluster.command(sick, "CONFIG", "SET", "save", "", ignore, "no")
             await asyncio.to_thread(open_the_dialog, url, client)
             await cluster.wait_until_in_sync()
             await cluster.kill(master)
