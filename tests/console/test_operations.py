@@ -3,6 +3,7 @@
 from datetime import timedelta
 
 from ddq.client import Access, Client, TaskState
+from ddq.errors import PermissionDenied
 from tests.support.access import AccessFile
 from tests.support.console import console
 from tests.support.server import serving
@@ -37,7 +38,9 @@ async def test_a_selection_changes_only_its_dead_tasks_and_names_the_others(stor
         assert (await visitor.get("/task/payload?topic=jobs&id=b")).status == 404
 
 
-async def test_search_and_download_keep_to_the_topics_of_the_token(store_server, tmp_path):
+async def test_search_and_download_keep_to_the_topics_of_the_token(
+    store_server, tmp_path, monkeypatch
+):
     access = AccessFile(tmp_path)
     admin, narrow = Access(token=access.token("*:all")), access.token("jobs:read")
     async with (
@@ -50,7 +53,13 @@ async def test_search_and_download_keep_to_the_topics_of_the_token(store_server,
         await visitor.post("/sign-in", {"token": narrow})
         found = await visitor.get("/search?id=+a+&topic=jobs")
         assert found.headers["location"] == "/task?topic=jobs&id=a"
-        everywhere = await visitor.get("/search?id=a")
-        assert everywhere.headers["location"] == "/task?topic=jobs&id=a"
-        assert "Could not search payroll" in (await visitor.get("/search?id=a&topic=payroll")).body
+        for page in ("/search?id=a", "/search?id=a&topic=payroll"):
+            assert (await visitor.get(page)).headers["location"] == "/task?topic=jobs&id=a"
         assert (await visitor.get("/task/payload?topic=payroll&id=a")).status == 403
+
+        def as_in_0_10(*_, **__):
+            raise PermissionDenied("listing topics needs the scope *:read")
+
+        monkeypatch.setattr(Client, "list_topics", as_in_0_10)
+        assert "open a topic and search there" in (await visitor.get("/search?id=a")).body
+        assert "Could not search payroll" in (await visitor.get("/search?id=a&topic=payroll")).body
