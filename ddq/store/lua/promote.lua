@@ -26,17 +26,18 @@ set_control('leader_until_ms', now + tonumber(ARGV[ARGS + 3]))
 local moved, taken, late_ms = 0, 0, -1
 local waiting = 0   -- moved tasks with a key limit; finish() sends the hint for those that get a slot
 if control.paused == 0 then
-  local due = run('ZRANGEBYSCORE', K.tasks, '-inf', string.format('%.0f', now), 'LIMIT', 0, ARGV[ARGS + 4])
-  for at = 1, #due do
-    if not read_ahead(due, at, 1) then break end
+  local due = run('ZRANGEBYSCORE', K.tasks, '-inf', string.format('%.0f', now),
+    'WITHSCORES', 'LIMIT', 0, tonumber(ARGV[ARGS + 4]))
+  for at = 1, #due, 2 do
+    if not read_ahead(due, at, 2) then break end
     local id = due[at]
-    taken = at
+    taken = taken + 1
     local t = examine(id, SCHEDULED)
     if t then
-      -- Lateness counts from the score, because a task that replaces another can start out overdue.
-      if moved == 0 then late_ms = math.max(0, now - as_ms(get_score(K.tasks, id))) end
       t.promotion = t.promotion + 1
       transition('promote', t, READY, t.due_ms, true)
+      -- Lateness counts from the score, because a task that replaces another can start out overdue.
+      if moved == 0 then late_ms = math.max(0, now - as_ms(due[at + 1])) end
       moved = moved + 1
       if control.has_key_limits == 1 and option(t.options, KEY_LIMIT) then waiting = waiting + 1 end
     end
