@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections import OrderedDict, defaultdict
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
@@ -28,8 +28,8 @@ SKIP_MAX_COUNT = 100
 """A batch is sent once this many entries did not fit; scanning all would take quadratic time."""
 SWEEP_S = 1.0
 """Only entries this close to their deadline get a timer, which costs more than sending them."""
-PACES_MAX_COUNT = 256
-"""Beyond this many keys, the batcher forgets their paces."""
+QUEUES_KEPT_COUNT = 256
+"""Beyond this many keys, the batcher forgets the idle ones."""
 
 BUSY_PER_S = 200.0
 """A slower flow never waits: an interval would collect too few tasks."""
@@ -153,9 +153,8 @@ class Batcher(Generic[K, T]):
         send: sends a batch and sets the results. What it raises goes to the remaining callers.
 
     Attributes:
-        queues: of the keys that have entries waiting or in flight.
+        queues: by key. An idle queue stays, because it knows its key's pace.
         is_busy: whether the last batch had several entries.
-        paces: each key's pace, which outlives its queue.
     """
 
     def __init__(
@@ -165,11 +164,11 @@ class Batcher(Generic[K, T]):
         self.policy = policy
         self.queues: dict[K, _Queue[K, T]] = {}
         self.is_busy = False
-        self.paces: defaultdict[K, Pace] = defaultdict(lambda: Pace(self.policy.interval_s))
+        self._queues_max_count = QUEUES_KEPT_COUNT
 
     async def submit(self, key: K, entry: Entry[T]) -> Any:
         """Return the entry's result. Cancelling withdraws it, unless it is already in flight."""
-        queue = self.queues.get(key) or _Queue(self, key, entry.result.get_loop())
+        queue = self.queues.get(key) or self._new_queue(key, entry.result.get_loop())
         queue.add(entry)
         try:
             return await entry.result
@@ -179,7 +178,7 @@ class Batcher(Generic[K, T]):
 
     def add(self, key: K, entry: Entry[T]) -> None:
         """Queue an entry without waiting for its result."""
-        (self.queues.get(key) or _Queue(self, key, entry.result.get_loop())).add(entry)
+        (self.queues.get(key) or self._new_queue(key, entry.result.get_loop())).add(entry)
 
     def flush(self) -> list[asyncio.Task[None]]:
         """End the waits for the interval. Return the tasks whose batches may have waited."""
@@ -190,12 +189,19 @@ class Batcher(Generic[K, T]):
         if (queue := self.queues.get(key)) is not None:
             queue.free_slot(task)
 
+    def _new_queue(self, key: K, loop: asyncio.AbstractEventLoop) -> _Queue[K, T]:
+        if len(self.queues) >= self._queues_max_count:
+            self.queues = {name: each for name, each in self.queues.items() if not each.is_idle}
+            # Doubled, or many busy keys would be scanned again for each new key.
+            self._queues_max_count = max(QUEUES_KEPT_COUNT, 2 * len(self.queues))
+        queue = self.queues[key] = _Queue(self, key, loop)
+        return queue
+
 
 class _Queue(Generic[K, T]):
     """The waiting entries of one key, each with its size, and the tasks that send them."""
 
     def __init__(self, batcher: Batcher[K, T], key: K, loop: asyncio.AbstractEventLoop) -> None:
-        batcher.queues[key] = self
         self._batcher = batcher
         self._policy = batcher.policy
         self._key = key
@@ -207,11 +213,13 @@ class _Queue(Generic[K, T]):
         self._next: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._swept_until_s = self._added_s = -math.inf
-        if len(batcher.paces) >= PACES_MAX_COUNT and key not in batcher.paces:
-            batcher.paces.clear()
-        self._pace = batcher.paces[key]
+        self._pace = Pace(batcher.policy.interval_s)
         self._delayed: set[asyncio.Task[None]] = set()
         self._hold: asyncio.Event | None = None
+
+    @property
+    def is_idle(self) -> bool:
+        return not (self.waiting or self.in_flight or self._next)
 
     def add(self, entry: Entry[T]) -> None:
         self.waiting[entry] = entry.size_bytes
@@ -236,15 +244,13 @@ class _Queue(Generic[K, T]):
         return [*self._delayed]
 
     def _schedule(self, *, force: bool = False) -> None:
-        """Start the next batch, wait for a slot, or remove this queue if it is idle."""
+        """Start the next batch if entries wait, or a timer if they find no slot."""
         if self._next is not None and not self._next.done():
             return
         if not self.waiting:
             if self._timer is not None:
                 self._timer.cancel()
-                self._timer = None
-            if not self.in_flight:
-                del self._batcher.queues[self._key]
+                self._timer, self._swept_until_s = None, -math.inf
         elif force or len(self.in_flight) < self._policy.slots:
             self._next = start_soon(self._run(linger=not force), self._loop, name="ddq batch")
         elif self._timer is None:

@@ -119,7 +119,7 @@ async def test_an_attempt_without_others_is_sent_alone_and_at_once() -> None:
     timer.assert_not_called()
     assert wire.sent == [["7"]]
     await settle()
-    assert not wire.queues
+    assert wire.queues["t"].is_idle
 
 
 async def test_callers_of_the_same_moment_share_a_request_and_each_gets_its_own_result() -> None:
@@ -154,7 +154,7 @@ async def test_waiting_items_are_sent_together_when_a_request_returns() -> None:
     assert await asyncio.gather(*later) == list(range(10, 10 + SHARE_MIN_COUNT))
     assert wire.sent[IN_FLIGHT_MAX_COUNT:] == [ids(10, 10 + SHARE_MIN_COUNT)]
     await settle()
-    assert not wire.queues
+    assert wire.queues["t"].is_idle
 
 
 async def test_a_request_is_bounded_in_items_and_bytes() -> None:
@@ -320,7 +320,7 @@ async def test_a_caller_that_is_cancelled_in_the_turn_of_the_send_is_not_sent() 
     gone.cancel()
     await settle()
     assert wire.sent == []
-    assert not wire.queues
+    assert wire.queues["t"].is_idle
 
 
 async def test_an_attempt_whose_time_ends_in_the_turn_of_a_send_is_not_sent() -> None:
@@ -423,8 +423,26 @@ async def test_topics_and_calls_of_another_kind_do_not_share_a_request(
     accept_enqueues(server)
     await asyncio.gather(*(client.enqueue(topic, b"x") for topic in ("a", "b") for _ in range(5)))
     assert sorted(each.topic for each in server.requests["BatchEnqueue"]) == ["a", "b"]
-    (coalescer,) = client._coalescers.values()
-    assert not coalescer._batcher.queues, "a client may see any number of topics"
+
+
+async def test_idle_topics_are_forgotten_and_busy_ones_are_kept() -> None:
+    async def send(topic: int, batch: list[batching.Entry[None]]) -> None:
+        if topic == 0:
+            await released.wait()
+        batch[0].result.set_result(topic)
+
+    def entry() -> batching.Entry[None]:
+        return batching.Entry(None, "id", 1, loop.time() + 60, loop.create_future())
+
+    loop, released = asyncio.get_running_loop(), asyncio.Event()
+    batcher = batching.Batcher(send, batching.BatchPolicy(10, 10))
+    batcher.add(0, slow := entry())
+    for topic in range(1, 3 * batching.QUEUES_KEPT_COUNT):
+        assert await batcher.submit(topic, entry()) == topic
+    assert len(batcher.queues) <= batching.QUEUES_KEPT_COUNT
+    assert 0 in batcher.queues
+    released.set()
+    assert await slow.result == 0
 
 
 async def test_replacements_of_the_same_moment_share_a_request_and_its_request_id(

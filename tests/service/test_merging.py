@@ -85,7 +85,7 @@ async def test_requests_of_a_moment_share_a_run(
     assert [outcome.value for outcome in outcomes] == ["t/a", "t/b", "t/c"]
     assert script.runs == [["a", "b", "c"]]
     await settle()
-    assert not merged._batcher.queues, "a server may see any number of topics"
+    assert merged._batcher.queues["t", 0].is_idle
 
 
 async def test_requests_that_arrive_during_a_run_are_run_together_when_it_ends(
