@@ -32,6 +32,7 @@ from ddq.server.transport.auth import MethodAccess
 from ddq.server.transport.handler import STREAM_CALLS, RpcHandler, RunningCalls
 from ddq.server.transport.map_limits import LARGE_BYTES, MapSizes
 from ddq.server.workers.tracker import current_peer
+from ddq.spawning import start_soon
 from ddq.telemetry.metrics import Metrics, null_metrics
 from ddq.v1 import delay_queue_service_pb2 as pb
 
@@ -312,21 +313,21 @@ class Multiplexer:
                 async for request in requests:
                     while len(calls) >= UNANSWERED_MAX_COUNT:
                         await asyncio.wait(calls, return_when=asyncio.FIRST_COMPLETED)
-                    call = asyncio.create_task(self._run(request, context))
-                    calls.add(call)
-                    call.add_done_callback(calls.discard)
+                    calls.add(start_soon(self._run(request, context, calls)))
                     if takes_connection and connections.is_short:
                         takes_connection = False
                         await write(pb.StreamCallsResponse(draining=True))
-                while calls:
+                if calls:
                     await asyncio.wait(calls)
             finally:
                 self._streams.discard(write)
                 for call in calls:
                     call.cancel()
 
-    async def _run(self, request: pb.StreamCallsRequest, context: Any) -> None:
-        """Run one multiplexed call, and write its response."""
+    async def _run(
+        self, request: pb.StreamCallsRequest, context: Any, calls: set[asyncio.Task[None]]
+    ) -> None:
+        """Run one multiplexed call, write its response, and remove it from ``calls``."""
         admission, dispatch = self._admission, self.methods.get(request.method)
         response = pb.StreamCallsResponse(number=request.number)
         try:
@@ -353,7 +354,9 @@ class Multiplexer:
         except grpc.aio.InternalError:
             pass  # The client has gone, and the stream closes too.
         finally:
-            admission.ended(this_task(), multiplexed=True)
+            # A done callback would cost another turn of the event loop.
+            calls.discard(task := this_task())
+            admission.ended(task, multiplexed=True)
 
 
 class _TimedWrites:
