@@ -3,6 +3,7 @@
 import functools
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from datetime import datetime, timedelta, tzinfo
+from operator import methodcaller
 from typing import Any, Generic, NoReturn, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from ddq.app import changes, series
@@ -411,10 +412,15 @@ class TaskFunction(Generic[P, R]):
     def _enqueuer(
         self, args: Sequence[object], kwargs: Mapping[str, object]
     ) -> Callable[[Client], Coroutine[Any, Any, Enqueued]]:
+        """Encode a call in the caller's thread, and return what sends it in the client's."""
         if self._rule:
             return functools.partial(_send_one, self._prepare(args, kwargs).request)
-        call = self.codec.encode(args, kwargs)
-        return functools.partial(self._enqueue, call, self._enqueue_options())
+        call, options = self.codec.encode(args, kwargs), self._enqueue_options()
+        if "on_conflict" in options and options["on_conflict"] not in _KEEPING:
+            return functools.partial(self._replace, call, options)
+        if call.equivalents:
+            return functools.partial(self._enqueue_any_form, call, options)
+        return methodcaller("enqueue", self.topic, call.payload, **options)
 
     def _enqueue_options(self) -> dict[str, Any]:
         options = cast("dict[str, Any]", self._options)
@@ -444,16 +450,13 @@ class TaskFunction(Generic[P, R]):
             return options | {"debounce_limit": _NO_LIMIT}
         return options
 
-    def _enqueue(
+    def _replace(
         self, call: Encoded, options: dict[str, Any], client: Client
     ) -> Coroutine[Any, Any, Enqueued]:
-        if "on_conflict" in options and options["on_conflict"] not in _KEEPING:
-            replace = functools.partial(client.enqueue, self.topic, call.payload, **options)
-            task_id = options.get("task_id") or ""
-            return guarded(self.topic, task_id, self._names, self._is_foreign, replace)
-        if call.equivalents:
-            return self._enqueue_any_form(call, options, client)
-        return client.enqueue(self.topic, call.payload, **options)
+        """Enqueue a call that may replace a task, unless that is another function's."""
+        replace = functools.partial(client.enqueue, self.topic, call.payload, **options)
+        task_id = options.get("task_id") or ""
+        return guarded(self.topic, task_id, self._names, self._is_foreign, replace)
 
     async def _enqueue_any_form(
         self, call: Encoded, options: dict[str, Any], client: Client

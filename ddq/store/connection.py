@@ -66,7 +66,7 @@ class RedisConnection:
                 end_s = loop.time() + timeout_s
                 self._exchange = await self._open(timeout_s)
                 timeout_s = end_s - loop.time()
-            return await self._exchange.send(packed_commands(commands), len(commands), timeout_s)
+            return await self._exchange.send(commands, timeout_s)
         except BaseException:
             # A reply that is still in flight would be mistaken for the next command's reply.
             await self.close()
@@ -96,11 +96,6 @@ class RedisConnection:
             await driver.disconnect(nowait=True)
 
 
-def packed_commands(commands: Sequence[Command]) -> bytes:
-    """Return the commands in RESP. redis-py packs in Python, which takes several times as long."""
-    return b"".join(map(hiredis.pack_command, commands))  # type: ignore[arg-type]
-
-
 _INCOMPLETE = object()
 
 
@@ -121,11 +116,13 @@ class Exchange(asyncio.Protocol):
         self._is_over = False
         transport.set_protocol(self)
 
-    async def send(self, packed: bytes, count: int, timeout_s: float) -> list[Reply]:
-        """Send ``count`` packed commands; see Connection.send."""
+    async def send(self, commands: Sequence[Command], timeout_s: float) -> list[Reply]:
+        """See Connection.send."""
+        # redis-py packs in Python, which takes several times as long.
+        packed = b"".join(map(hiredis.pack_command, commands))  # type: ignore[arg-type]
         if self._is_over:
             raise NotSentError("the store has closed the connection")
-        self._count, self._replies = count, []
+        self._count, self._replies = len(commands), []
         self._all = self._loop.create_future()
         self._transport.write(packed)
         timer = self._loop.call_later(timeout_s, self._expire)

@@ -7,9 +7,9 @@ from unittest.mock import Mock
 
 import pytest
 import redis
+from hiredis import pack_command
 
 from ddq.node.local.acl import with_replay_rights
-from ddq.store.connection import packed_commands
 from ddq.store.runtime.append_only import trim_transaction
 from tests.node.terms.bare import PROGRAMS
 from tests.node.test_verify import master
@@ -95,8 +95,8 @@ async def test_no_later_start_applies_half_of_a_script(tmp_path):
                 client.eval(SET_BOTH, 2, "a", "b")
 
 
-MULTI, EXEC = packed_commands([("MULTI",)]), packed_commands([("EXEC",)])
-WRITE = packed_commands([("SET", "key", b"a payload with\r\n" + MULTI)])
+MULTI, EXEC = pack_command(("MULTI",)), pack_command(("EXEC",))
+WRITE = pack_command(("SET", "key", b"a payload with\r\n" + MULTI))
 
 
 def trimmed(folder, contents):
@@ -114,7 +114,7 @@ def test_a_transaction_that_is_cut_anywhere_is_removed(tmp_path):
 
 @pytest.mark.parametrize("payload", [EXEC, MULTI + EXEC], ids=["EXEC", "transaction"])
 def test_a_payload_finishes_no_transaction(payload, tmp_path):
-    assert trimmed(tmp_path, MULTI + packed_commands([("SET", "key", payload)]) + b"*3") == b""
+    assert trimmed(tmp_path, MULTI + pack_command(("SET", "key", payload)) + b"*3") == b""
 
 
 @pytest.mark.parametrize(

@@ -108,7 +108,7 @@ async def test_a_reply_that_is_read_in_the_moment_of_its_timeout_ends_nothing() 
 
     exchange = Exchange(Transport())
     for _ in range(2):
-        sending = asyncio.create_task(exchange.send(b"", 1, 0.0))
+        sending = asyncio.create_task(exchange.send([("PING",)], 0.0))
         await asyncio.sleep(0)
         await asyncio.sleep(0)
         # The timer is due now: it runs behind this step, and before the one that has the reply.

@@ -73,10 +73,10 @@ def _dying(failpoint: Failpoint) -> AbstractContextManager[object]:
 
 
 async def _die_after_send(
-    self: Exchange, packed: bytes, count: int, timeout_s: float
+    self: Exchange, commands: Sequence[Command], timeout_s: float
 ) -> list[Reply]:
     # Its first step writes the commands.
-    sending = asyncio.create_task(_exchange(self, packed, count, timeout_s))
+    sending = asyncio.create_task(_exchange(self, commands, timeout_s))
     await asyncio.sleep(0)
     sending.cancel()
     die(Failpoint.AFTER_SEND)

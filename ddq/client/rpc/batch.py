@@ -13,6 +13,7 @@ from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import accumulate
 from typing import Any
 
@@ -57,6 +58,9 @@ urgent_until_s = ContextVar("urgent_until_s", default=-math.inf)
 each call: a blocked thread, a worker's slot, or the caller's own next call."""
 
 _OPTION_NAMES = frozenset(OPTION_NAMES)
+
+type Read[V] = Callable[[Any], Sequence[V | Failure]]
+"""Returns the outcome of each item in a reply."""
 
 
 @dataclass(slots=True)
@@ -107,11 +111,21 @@ class ItemRpc[V]:
             request.request_id = request_id
         return request
 
-    def single_request(self, batch: Any) -> Any:
-        """Convert a batch request with one item to the single form."""
-        fields = {field.name: value for field, value in batch.ListFields()}
-        (item,) = fields.pop("items")
-        return self._single(**fields, **{field.name: value for field, value in item.ListFields()})
+    def send(
+        self,
+        attempt: Callable[[Rpc[Any], Message, Read[V], float], Awaitable[Sequence[V | Failure]]],
+        items: Sequence[Item],
+        not_after_ms: int,
+        timeout_s: float,
+    ) -> Awaitable[Sequence[V | Failure]]:
+        """Give ``attempt`` one request for the items of coalesced calls, in the form that fits."""
+        rpc, request = self.batch_rpc, self.batch_request(items, not_after_ms, items[0].request_id)
+        if len(items) == 1:
+            # The single form has the fields of the batch and those of its item.
+            pairs = *request.ListFields(), *request.items[0].ListFields()
+            fields = {field.name: value for field, value in pairs if field.name != "items"}
+            rpc, request = self.rpc, self._single(**fields)
+        return attempt(rpc, request, partial(self.outcomes, items), timeout_s)
 
     def outcomes(self, items: Sequence[Any], reply: Any) -> Sequence[V | Failure]:
         """Return the value or the failure of each item in a reply of either form."""

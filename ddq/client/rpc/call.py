@@ -31,7 +31,7 @@ from ddq import tracing
 from ddq.client.access import Access, Certificates
 from ddq.client.codec import tasks as convert
 from ddq.client.codec.arguments import seconds
-from ddq.client.rpc.batch import Coalescer, Item, ItemRpc, item_results, split
+from ddq.client.rpc.batch import Coalescer, Item, ItemRpc, Read, item_results, split
 from ddq.client.rpc.clock import StoreTime, SystemTiming, Timing
 from ddq.client.rpc.connection import FIRST_LIMIT_S, AttemptLimits, Connection
 from ddq.client.rpc.methods import ENQUEUE, EXTEND, RETRIEVE, Rpc
@@ -63,8 +63,6 @@ Unlike a timeout, it also holds if the process is paused before it makes the cal
 type Attempt[T, V] = Callable[[Sequence[T], int, float], Awaitable[Sequence[V | Failure]]]
 """Sends items once, given ``not_after`` in ms since 1970 and a timeout in seconds. Returns a value
 or a Failure for each, or raises AttemptFailedError for all."""
-type Read[V] = Callable[[Any], Sequence[V | Failure]]
-"""Returns the outcome of each item in a reply."""
 
 
 class Invoker:
@@ -222,7 +220,7 @@ class Invoker:
         topic = convert.text("topic", item.topic)
         coalescer: Coalescer[V] | None = self._coalescers.get(kind)
         if coalescer is None:
-            send, is_paced = partial(self._send_items, kind), kind.rpc is ENQUEUE
+            send, is_paced = partial(kind.send, self._attempt), kind.rpc is ENQUEUE
             coalescer = self._coalescers[kind] = Coalescer(send, self._new_id, is_paced=is_paced)
         # An extension that waited behind other calls would lose its lease.
         ids = () if kind.rpc is EXTEND else ((topic, item.id),)
@@ -417,16 +415,6 @@ class Invoker:
         return self._timing.monotonic_s() < latest_s and self._may_retry
 
     # One attempt
-
-    def _send_items[V](
-        self, kind: ItemRpc[V], items: Sequence[Item], not_after_ms: int, timeout_s: float
-    ) -> Awaitable[Sequence[V | Failure]]:
-        """Send the attempts of coalesced calls as one request."""
-        request = kind.batch_request(items, not_after_ms, items[0].request_id)
-        rpc = kind.batch_rpc
-        if len(items) == 1:
-            rpc, request = kind.rpc, kind.single_request(request)
-        return self._attempt(rpc, request, partial(kind.outcomes, items), timeout_s)
 
     def _attempt[V](
         self, rpc: Rpc[Any], request: Message, read: Read[V], timeout_s: float

@@ -16,7 +16,6 @@ from ddq.store.connection import (
     NotSentError,
     Reply,
     ReplyLostError,
-    packed_commands,
 )
 from ddq.store.reply_errors import error_code
 
@@ -122,7 +121,7 @@ class SocketLink:
             raise LinkError("closed the connection")
         named = [(self._renamed.get(str(name), name), *rest) for name, *rest in commands]
         try:
-            return await self._exchange.send(packed_commands(named), len(named), timeout_s)
+            return await self._exchange.send(named, timeout_s)
         except (NotSentError, ReplyLostError) as error:
             self.close()
             text = f"cannot be used ({str(error).rstrip('.')})"
