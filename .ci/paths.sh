@@ -19,7 +19,7 @@ suites_of() {
             ddq/client/* | ddq/worker/* | ddq/v1/* | proto/*)
             echo upgrade_tests ;;&
         ddq/store/* | ddq/node/* | ddq/scheduler/* | ddq/server/* | ddq/access/* | ddq/v1/* | proto/* | \
-            ddq/client/* | ddq/worker/* | ddq/cli/* | ddq/processes/* | ddq/telemetry/* | ddq/diagnosis/*)
+            ddq/client/* | ddq/worker/* | ddq/cli/* | ddq/processes/* | ddq/telemetry/* | ddq/ops/diagnosis/*)
             echo "$long" end_to_end_tests ;;&
         ddq/server/* | ddq/access/* | ddq/v1/* | proto/*) echo "$conformance" ;;&
         ddq/client/* | ddq/worker/*) echo conformance_python ;;&
@@ -27,7 +27,7 @@ suites_of() {
             echo long_library long_harness long_searches end_to_end_tests django_tests wagtail_tests ;;&
         ddq/client/* | ddq/worker/* | ddq/cli/* | ddq/processes/*) echo django_tests ;;&
         ddq/app/* | ddq/worker/* | ddq/processes/*) echo root_tests ;;&
-        ddq/console/* | ddq/demo/*) echo long_library end_to_end_tests ;;&
+        ddq/ops/console/* | ddq/ops/demo/*) echo long_library end_to_end_tests ;;&
         ddq/celery/*) echo long_library celery_tests celery_apps_tests ;;&
         ddq/outbox/* | ddq/worker/integrations/lost_writes.py) echo install_tests ;;&
 

@@ -72,7 +72,7 @@ def console(
     """
     if any(importlib.util.find_spec(name) is None for name in _PACKAGES):
         raise CommandError(f"the console needs more packages: {install_command('console')}")
-    from ddq.console.server import ConsoleOptions, run_console  # noqa: PLC0415 - loaded when used
+    from ddq.ops.console.server import ConsoleOptions, run_console  # noqa: PLC0415 - loaded when used
 
     options = ConsoleOptions(listen, address, access, tls_server_cert, tls_server_key, insecure)
     run_until_stopped(

@@ -19,7 +19,7 @@ from ddq.cli.triage import Errors, Functions, ScanLimit
 from ddq.client import DeadTasksDeleted, Redriven, TaskState
 from ddq.client.rpc.outcome import after_steps
 from ddq.config import LIMITS
-from ddq.diagnosis.causes import Selection
+from ddq.ops.diagnosis.causes import Selection
 
 app = typer.Typer(
     help="List, count, redrive (retry) and delete dead tasks, which failed for good or expired.",

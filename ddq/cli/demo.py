@@ -20,7 +20,7 @@ def demo() -> None:
     """
     reject_on_windows("`ddq demo`")
     # Late, so that commands which only talk to a server do not load one.
-    from ddq.demo.run import DemoError, run_demo  # noqa: PLC0415
+    from ddq.ops.demo.run import DemoError, run_demo  # noqa: PLC0415
 
     async def play() -> bool:
         task = asyncio.current_task()

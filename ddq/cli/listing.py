@@ -10,7 +10,7 @@ from ddq.cli.task_rows import show_tasks
 from ddq.client import Client, Task, TaskState
 from ddq.client.codec.tasks import listed_time_s
 from ddq.config import LIMITS, MIB
-from ddq.diagnosis.summaries import with_payloads
+from ddq.ops.diagnosis.summaries import with_payloads
 
 MORE = "there are more tasks; --limit 0 shows all"
 TABLE_MAX_BYTES = 32 * MIB

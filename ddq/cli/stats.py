@@ -12,16 +12,16 @@ from ddq.cli.common.exits import complain, exit_code
 from ddq.cli.common.options import Json
 from ddq.cli.common.output import emit, plain, table, when
 from ddq.client import Client, TopicStats
-from ddq.diagnosis.diagnosis import (
+from ddq.errors import DdqError, TopicNotFound
+from ddq.ops.diagnosis.diagnosis import (
     diagnose,
     diagnose_failure,
     diagnose_topics,
     read_topic,
     read_topics,
 )
-from ddq.diagnosis.full_keys import full_key_text
-from ddq.diagnosis.late_causes import Explanation, Reading
-from ddq.errors import DdqError, TopicNotFound
+from ddq.ops.diagnosis.full_keys import full_key_text
+from ddq.ops.diagnosis.late_causes import Explanation, Reading
 
 
 @on_server

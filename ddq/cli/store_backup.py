@@ -23,7 +23,7 @@ from ddq.exit_codes import ExitCode
 from ddq.paths import expand_path
 
 if TYPE_CHECKING:
-    from ddq.store.runtime.backup.save import Report
+    from ddq.ops.backup.save import Report
 
 _NO_REPLICAS = (
     "the master has too few replicas and rejects writes, which this command needs; start a "
@@ -91,8 +91,8 @@ def backup(
     """
 
     async def run() -> None:
-        from ddq.store.runtime.backup.files import STDOUT, is_stdout  # noqa: PLC0415 - loaded when used
-        from ddq.store.runtime.backup.save import save  # noqa: PLC0415
+        from ddq.ops.backup.files import STDOUT, is_stdout  # noqa: PLC0415 - loaded when used
+        from ddq.ops.backup.save import save  # noqa: PLC0415
 
         path = _path(file, STDOUT)
         if json and is_stdout(path):
@@ -156,9 +156,9 @@ def restore(
     """
 
     async def run() -> None:
-        from ddq.store.runtime.backup import restore as restoring  # noqa: PLC0415 - loaded when used
-        from ddq.store.runtime.backup.archive import open_backup, renamed  # noqa: PLC0415
-        from ddq.store.runtime.backup.files import STDIN  # noqa: PLC0415
+        from ddq.ops.backup import restore as restoring  # noqa: PLC0415 - loaded when used
+        from ddq.ops.backup.archive import open_backup, renamed  # noqa: PLC0415
+        from ddq.ops.backup.files import STDIN  # noqa: PLC0415
 
         options = restoring.RestoreOptions(check, skip_incomplete_tasks, discard_leftover_tasks)
         with open_backup(_path(file, STDIN)) as saved:
@@ -195,7 +195,7 @@ def clear_restore(
     Topics that were restored completely are kept. A restore that is still running fails. The
     command needs neither the backup file nor a server. If it is interrupted, run it again.
     """
-    from ddq.store.runtime.backup import abandoned  # noqa: PLC0415 - loaded when used
+    from ddq.ops.backup import abandoned  # noqa: PLC0415 - loaded when used
 
     async def run() -> None:
         async with opened_store(store, settings) as opened:

@@ -24,12 +24,12 @@ def check(settings: Settings, store: StoreLocation, json: Json = False) -> None:
     """
 
     async def run() -> bool:
-        from ddq.store.runtime.checks import Finding  # noqa: PLC0415 - loaded when used
-        from ddq.store.runtime.checks.passwords import (  # noqa: PLC0415
+        from ddq.ops.checks.passwords import (  # noqa: PLC0415
             examine_files,
             examine_passwords,
         )
-        from ddq.store.runtime.checks.store_format import examine_format  # noqa: PLC0415
+        from ddq.ops.checks.store_format import examine_format  # noqa: PLC0415
+        from ddq.store.runtime.checks import Finding  # noqa: PLC0415 - loaded when used
         from ddq.store.runtime.lifecycle import check_options, examine_store  # noqa: PLC0415
 
         async with opened_store(store, settings) as opened:

@@ -9,7 +9,7 @@ from rich.cells import cell_len
 
 from ddq.cli.common.output import console, escaped, preview, shortened, table, when
 from ddq.client import Client, Task
-from ddq.diagnosis.summaries import NOT_READ, TOO_LARGE, Summaries, Summary, latest_note
+from ddq.ops.diagnosis.summaries import NOT_READ, TOO_LARGE, Summaries, Summary, latest_note
 
 _COLUMNS = (
     "id",

@@ -33,10 +33,10 @@ from ddq.client import Client, ResultStatus, Task, TaskState
 from ddq.client.api.results import ONLY_READ_S
 from ddq.client.results import Polling, drop_text, result_of
 from ddq.client.rpc.outcome import after_steps
-from ddq.diagnosis.cancels import cancel_ids, cancel_key
-from ddq.diagnosis.summaries import summarize
 from ddq.errors import NoResult
 from ddq.exit_codes import ExitCode
+from ddq.ops.diagnosis.cancels import cancel_ids, cancel_key
+from ddq.ops.diagnosis.summaries import summarize
 from ddq.task_options import OPTION_NAMES
 
 Topic = Annotated[str, typer.Argument(help="Name of the topic.", show_default=False)]

@@ -17,8 +17,8 @@ from ddq.cli.common.progress import status_line
 from ddq.cli.tasks import report_running
 from ddq.cli.topic_settings import reset_paths, with_topic_settings
 from ddq.client import Client, RetryPolicy, Topic, TopicSettings
-from ddq.diagnosis.retention import purged_by
 from ddq.errors import PermissionDenied, TopicNotFound
+from ddq.ops.diagnosis.retention import purged_by
 
 app = typer.Typer(
     help="Create, show, update, pause, purge and delete topics.", no_args_is_help=False

@@ -13,9 +13,9 @@ from ddq.cli.common.exits import CommandError, complain, exit_code
 from ddq.cli.common.options import Json
 from ddq.cli.common.output import emit, plain, say, table
 from ddq.client import Client, WorkerInfo, WorkerList
-from ddq.diagnosis.diagnosis import diagnose_failure, read_workers
 from ddq.durations import span_text
 from ddq.errors import DdqError, TopicNotFound, Unimplemented
+from ddq.ops.diagnosis.diagnosis import diagnose_failure, read_workers
 
 _COLUMNS = ("topic", "worker", "state", "library", "busy>", "last seen", "held longest")
 

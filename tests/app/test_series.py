@@ -13,8 +13,8 @@ import pytest
 from chaos.eventually import eventually
 from ddq.app import App, CancelResult, current_job
 from ddq.client import UNLIMITED_ATTEMPTS, Client, OnConflict, RetryPolicy, TaskState, TopicSettings
-from ddq.diagnosis.summaries import summarize
 from ddq.errors import InvalidArgument
+from ddq.ops.diagnosis.summaries import summarize
 from ddq.testing import make_job
 from ddq.worker import DeadLetter, Job, Snooze
 from ddq.worker.job import KnownFailure

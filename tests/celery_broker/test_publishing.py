@@ -12,7 +12,7 @@ from kombu.exceptions import KombuError, OperationalError
 
 from ddq.celery import launcher, link, settings
 from ddq.client import TaskState
-from ddq.diagnosis.summaries import summarize
+from ddq.ops.diagnosis.summaries import summarize
 from tests.celery_broker.site import until
 
 TOMORROW = datetime.now(UTC).replace(microsecond=0) + timedelta(days=1)

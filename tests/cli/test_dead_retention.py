@@ -61,7 +61,7 @@ def test_it_gives_the_count_also_without_a_question(update, stdin, flags):
 
 
 def test_it_asks_if_it_cannot_count_all(update, monkeypatch):
-    monkeypatch.setattr("ddq.diagnosis.retention.SCAN_MAX_COUNT", 2)
+    monkeypatch.setattr("ddq.ops.diagnosis.retention.SCAN_MAX_COUNT", 2)
     assert "purges up to 3 dead tasks" in update(Terminal("n\n"), "1ms")[0].err
 
     async def denied(*_):

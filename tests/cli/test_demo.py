@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from ddq.client import TaskCounts
-from ddq.demo.plan import ALWAYS, PlannedTask, make_plan
-from ddq.demo.summary import Outcome, check
-from ddq.demo.worker_pool import WorkerPool
+from ddq.ops.demo.plan import ALWAYS, PlannedTask, make_plan
+from ddq.ops.demo.summary import Outcome, check
+from ddq.ops.demo.worker_pool import WorkerPool
 from tests.cli.conftest import TIMEOUT_S, spawn
 
 PLAN = [

@@ -12,8 +12,8 @@ import typer
 from ddq.cli.enqueue_report import Report
 from ddq.cli.sources import Source
 from ddq.client import ItemResult, NewTask, SyncClient
-from ddq.diagnosis import late_evidence
 from ddq.errors import OptionIgnored, OutcomeUnknown
+from ddq.ops.diagnosis import late_evidence
 from tests.cli.test_stats_causes import until_cause
 
 WAIT, HOUR = timedelta(seconds=30), timedelta(hours=1)

@@ -11,8 +11,8 @@ from datetime import timedelta
 import pytest
 
 from ddq.client import Client, SyncClient, TopicSettings
-from ddq.diagnosis import late_evidence
 from ddq.errors import NotEnoughReplicas, StoreMalformed
+from ddq.ops.diagnosis import late_evidence
 from ddq.v1 import delay_queue_service_pb2 as pb
 from tests.cli.conftest import TIMEOUT_S
 

@@ -17,12 +17,12 @@ from rich.cells import cell_len
 from ddq.cli import main
 from ddq.cli.common.output import facts, table
 from ddq.client import NewTask, SyncClient, TaskCounts
-from ddq.demo import summary
-from ddq.demo.screen import DemoScreen
-from ddq.demo.worker_pool import Member, WorkerPool
 from ddq.node.first_start import requests
 from ddq.node.first_start.survey import Survey
 from ddq.node.position import Position, State
+from ddq.ops.demo import summary
+from ddq.ops.demo.screen import DemoScreen
+from ddq.ops.demo.worker_pool import Member, WorkerPool
 from tests.cli.conftest import serving
 
 TOPIC = "reminders-for-the-customers-of-the-northern-region"

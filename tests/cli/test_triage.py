@@ -13,8 +13,8 @@ import pytest
 from ddq.cli import triage
 from ddq.client import Client, ItemResult, NewTask, SyncClient, TaskState
 from ddq.config import LIMITS, MIB
-from ddq.diagnosis.causes import Selection
 from ddq.errors import StoreUnreachable
+from ddq.ops.diagnosis.causes import Selection
 from tests.support.dead import bury, call_of, fail
 
 DEAD = {

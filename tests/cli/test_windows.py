@@ -11,7 +11,7 @@ import sys
 import pytest
 
 from ddq.cli.commands import COMMANDS
-from ddq.store.runtime.backup.files import new_file
+from ddq.ops.backup.files import new_file
 from ddq.testing.embedded import running_server
 from tests.cli.conftest import TIMEOUT_S
 from tests.support.windows import AS_ON_WINDOWS, act_as_windows

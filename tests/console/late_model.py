@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 
 from ddq.client import Receipt, WorkerInfo, WorkerList
-from ddq.diagnosis.late_causes import Explanation, Reading, explain
+from ddq.ops.diagnosis.late_causes import Explanation, Reading, explain
 from tests.console.test_late_causes import NOW, reading, shard, topic, worker
 
 BURST_S = 0.1

@@ -3,7 +3,7 @@
 import asyncio
 import inspect
 
-from ddq.diagnosis.diagnosis import attempt
+from ddq.ops.diagnosis.diagnosis import attempt
 
 
 async def test_a_call_that_is_cancelled_before_it_starts_is_closed():

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from ddq.cli.work import exec_handler
 from ddq.config import LIMITS
-from ddq.diagnosis.causes import copyable, error_group
+from ddq.ops.diagnosis.causes import copyable, error_group
 from ddq.worker import DeadLetter, Retry
 from ddq.worker.execution import error_report
 

@@ -16,8 +16,8 @@ import pytest
 from chaos.eventually import eventually
 from ddq.client import Access, Client, TopicSettings
 from ddq.config import Settings, StartupError
-from ddq.console.security import HEADERS
-from ddq.console.server import ConsoleOptions, run_console
+from ddq.ops.console.security import HEADERS
+from ddq.ops.console.server import ConsoleOptions, run_console
 from tests.support.access import AccessFile
 from tests.support.certificates import Pair, authority, server_pair
 from tests.support.console import Reply, Visitor, console
@@ -134,7 +134,7 @@ async def test_probes_are_answered_without_a_token(
 async def test_clients_that_ask_for_nothing_keep_no_others_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("ddq.console.server.REQUESTS_MAX_COUNT", 5)
+    monkeypatch.setattr("ddq.ops.console.server.REQUESTS_MAX_COUNT", 5)
     async with console("127.0.0.1:1") as visitor, AsyncExitStack() as silent:
         address = urlsplit(visitor.url)
         for _ in range(10):
@@ -157,7 +157,7 @@ async def test_requests_that_are_no_http_are_not_logged(caplog: pytest.LogCaptur
 async def test_a_token_cannot_end_the_sessions_of_others(
     store_server: StoreServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ddq.console.sessions.SESSIONS_MAX_COUNT", 3)
+    monkeypatch.setattr("ddq.ops.console.sessions.SESSIONS_MAX_COUNT", 3)
     access = AccessFile(tmp_path)
     one, other = access.token("*:all"), access.token("mail:read")
     async with (
@@ -343,7 +343,7 @@ async def test_a_certificate_of_the_console_opens_nothing(
 async def test_a_renewed_certificate_is_used(
     server: RunningServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ddq.console.server.CERTIFICATE_CHECK_S", 0.01)
+    monkeypatch.setattr("ddq.ops.console.server.CERTIFICATE_CHECK_S", 0.01)
     old, new = server_pair(), authority().issue("127.0.0.1")
     cert, key = old.write(tmp_path, "console")
     context = ssl.create_default_context(cadata=authority().pem.decode())

@@ -27,7 +27,7 @@ from ddq.client import (
     WorkerInfo,
     WorkerList,
 )
-from ddq.diagnosis.late_causes import Cause, Reading, explain
+from ddq.ops.diagnosis.late_causes import Cause, Reading, explain
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 SECOND, MINUTE = timedelta(seconds=1), timedelta(minutes=1)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ddq.client import FullKey
-from ddq.diagnosis.late_causes import Cause
+from ddq.ops.diagnosis.late_causes import Cause
 from tests.console.test_late_causes import (
     DENIED,
     GONE,

@@ -9,8 +9,8 @@ import pytest
 
 from chaos.eventually import eventually
 from ddq.client import Access, Client, OnConflict, TaskState
-from ddq.diagnosis import summaries
 from ddq.errors import Unimplemented
+from ddq.ops.diagnosis import summaries
 from tests.console.test_console import HOSTILE, words
 from tests.console.test_operations import bury
 from tests.support.access import AccessFile

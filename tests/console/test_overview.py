@@ -12,11 +12,11 @@ import pytest
 
 from chaos.eventually import eventually
 from ddq.client import Client, RetryPolicy, StoreSickNode, TopicSettings, WorkerList
-from ddq.console import overview
-from ddq.console.sampling import sample_topics
-from ddq.console.series import Series
-from ddq.diagnosis import late_causes
-from ddq.diagnosis.diagnosis import read_topic
+from ddq.ops.console import overview
+from ddq.ops.console.sampling import sample_topics
+from ddq.ops.console.series import Series
+from ddq.ops.diagnosis import late_causes
+from ddq.ops.diagnosis.diagnosis import read_topic
 from ddq.v1.delay_queue_service_pb2 import ReportWorkerRequest
 from tests.console.test_console import HOSTILE, words
 from tests.console.test_late_causes import NOW, store, worker

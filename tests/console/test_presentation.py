@@ -10,8 +10,8 @@ from itertools import pairwise
 import pytest
 
 from ddq.client import Receipt, ShardStats, TaskCounts, TopicStats
-from ddq.console import series as series_module
-from ddq.console.presentation import (
+from ddq.ops.console import series as series_module
+from ddq.ops.console.presentation import (
     PAYLOAD_SHOWN_MAX_BYTES,
     chart_data,
     payload,
@@ -21,8 +21,8 @@ from ddq.console.presentation import (
     spark,
     visible,
 )
-from ddq.console.series import Sample, Series, rates
-from ddq.diagnosis.late_causes import lateness
+from ddq.ops.console.series import Sample, Series, rates
+from ddq.ops.diagnosis.late_causes import lateness
 
 DEEP = b"[" * 400 + b"1," * 3_000 + b"1" + b"]" * 400
 """With a line for each value it would have 2.5 MB."""

@@ -7,8 +7,8 @@ import pytest
 
 from ddq.app import App
 from ddq.client import Client, NewTask, TaskState
-from ddq.diagnosis.summaries import NOT_READ, TOO_LARGE, Summaries, Summary, summarize
 from ddq.errors import PermissionDenied
+from ddq.ops.diagnosis.summaries import NOT_READ, TOO_LARGE, Summaries, Summary, summarize
 
 
 def call(function="f", **arguments):

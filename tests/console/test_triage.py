@@ -8,8 +8,8 @@ from urllib.parse import parse_qsl, urlencode, urlsplit
 import pytest
 
 from ddq.client import Access, Client, SyncClient, TaskState
-from ddq.console import triage_pages
 from ddq.errors import InvalidArgument
+from ddq.ops.console import triage_pages
 from tests.console.test_console import words
 from tests.support.access import AccessFile
 from tests.support.console import console
@@ -50,7 +50,7 @@ def shown_ids(page):
 
 async def test_dead_tasks_are_paged_newest_first(scene, monkeypatch):
     visitor, _, reader = scene
-    monkeypatch.setattr("ddq.console.pages.TASKS_PER_PAGE_COUNT", 4)
+    monkeypatch.setattr("ddq.ops.console.pages.TASKS_PER_PAGE_COUNT", 4)
     first = await visitor.get("/topic?name=jobs&view=dead")
     found = shown_ids(first) + shown_ids(await visitor.get(link(first, "Next page")))
     times = {task.id: task.update_time async for task in reader.list_dead("jobs")}
@@ -88,7 +88,7 @@ async def test_an_action_changes_only_unchanged_tasks_of_its_group(scene, action
 async def test_a_long_action_shows_its_progress_and_continues(scene, monkeypatch):
     visitor, _, reader = scene
     monkeypatch.setattr(triage_pages, "STEP_S", 0)
-    monkeypatch.setattr("ddq.diagnosis.triage._BATCH_COUNT", 2)
+    monkeypatch.setattr("ddq.ops.diagnosis.triage._BATCH_COUNT", 2)
     _, fields = await scan(visitor, function="g")
     page = await visitor.post("/dead/delete-matches", fields | {"count": "3"})
     assert "Deleted 2 of 3 tasks." in words(page)

@@ -13,8 +13,8 @@ from django.utils import timezone
 from django.utils.safestring import mark_safe
 
 from ddq.client import RetryPolicy
-from ddq.diagnosis.summaries import summarize
 from ddq.django_tasks import queue_app, worker_apps
+from ddq.ops.diagnosis.summaries import summarize
 
 HOUR = timedelta(hours=1)
 

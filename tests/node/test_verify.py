@@ -21,7 +21,7 @@ from ddq.node.local.config import (
 )
 from ddq.node.local.overrides import overrides
 from ddq.node.verify import OpenPortError, refuse_open_port
-from ddq.store.runtime.checks.passwords import examine_passwords
+from ddq.ops.checks.passwords import examine_passwords
 from ddq.store.topology import open_topology, parse_store_url
 from ddq.store.unsafe_settings import UNSAFE_SETTINGS
 from tests.node.terms.bare import PROGRAMS

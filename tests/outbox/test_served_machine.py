@@ -24,11 +24,11 @@ from ddq.client import NewTask, OnConflict, SyncClient, TaskState, TopicSettings
 from ddq.config import Settings
 from ddq.deferred import order
 from ddq.deferred.requests import KEY_CANCELS, Kind, Request, kind_of
+from ddq.ops.backup.identity import marked_document
 from ddq.outbox import relay
 from ddq.outbox.background import send_by
 from ddq.outbox.sqlalchemy import SQLAlchemyOutbox, outbox_table
 from ddq.outbox.table import RelayTable
-from ddq.store.runtime.backup.identity import marked_document
 from ddq.store.schema.keys import TOPICS
 from tests.outbox.shop import HOUR, Crash
 from tests.profiles import LONG

@@ -194,7 +194,7 @@ def test_a_single_step_runs_alone(ci):
         ("ddq/worker/a.py", ['conformance ARGS="--client ddq-python"'], "test-docker"),
         ("ddq/store/migration/a.py", ["make chaos ", "compat LENGTH=long"], "--ignore tests/node"),
         ("ddq/node/a.py", ["make chaos ", "long and not search"], "--ignore tests/node"),
-        ("ddq/console/a.css", ["make e2e CHART_TESTS=no"], "conformance"),
+        ("ddq/ops/console/a.css", ["make e2e CHART_TESTS=no"], "conformance"),
         ("ddq/outbox/a.py", ["test-django", "test-wagtail", "-m search"], "conformance"),
         ("ddq/config.py", ["long and not search", "make e2e "], "test-kubernetes"),
         ("ddq/tracing.py", ["long and not search", "test-django"], "test-kubernetes"),
@@ -217,7 +217,7 @@ def test_since_adds_the_suites_of_a_changed_path(path, wanted, unwanted, ci, che
 
 @pytest.mark.parametrize("path", ["chaos/history/a.py", "ddq/node/a.py", "ddq/store/lua/a.lua"])
 def test_since_plays_fresh_seeds_if_the_simulated_code_has_changed(path, ci, checkout):
-    write(checkout, "ddq/console/a.css")
+    write(checkout, "ddq/ops/console/a.css")
     assert "simulate" not in added(ci)
     write(checkout, path)
     assert "make simulate" in added(ci).splitlines()

@@ -5,8 +5,8 @@ from datetime import timedelta
 import pytest
 
 from ddq.client import Client, NewTask, RetryPolicy, TaskState, TopicSettings
-from ddq.diagnosis.summaries import latest_note
 from ddq.errors import InvalidArgument
+from ddq.ops.diagnosis.summaries import latest_note
 
 NOW, WAIT = timedelta(0), timedelta(seconds=30)
 

@@ -16,9 +16,9 @@ import typer
 from ddq.cli import main
 from ddq.cli.common.interrupt import interruptible
 from ddq.errors import InvalidArgument
-from ddq.store.runtime.backup import files
-from ddq.store.runtime.backup.archive import open_backup
-from ddq.store.runtime.backup.save import save
+from ddq.ops.backup import files
+from ddq.ops.backup.archive import open_backup
+from ddq.ops.backup.save import save
 from ddq.store.schema.keys import TOPICS, TOPICS_CONFIRMED, ShardId
 from tests.cli.conftest import PROGRAM
 from tests.store.test_restore import (  # noqa: F401 - fixtures

@@ -5,8 +5,8 @@ import json
 
 import pytest
 
-from ddq.store.runtime.backup.archive import MANIFEST
-from ddq.store.runtime.backup.predecessor import saved_topics
+from ddq.ops.backup.archive import MANIFEST
+from ddq.ops.backup.predecessor import saved_topics
 from ddq.store.schema.keys import TOPICS, TOPICS_CONFIRMED
 from tests.store.test_recorded_stores import put_back
 from tests.store.test_restore import ddq, file, flush, full, rewrite, save_without  # noqa: F401 - fixtures

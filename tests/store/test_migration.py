@@ -13,8 +13,8 @@ import pytest
 from chaos.eventually import eventually
 from ddq.cli import main
 from ddq.config import Settings, StartupError
-from ddq.diagnosis.late_causes import explain
 from ddq.errors import DdqError, StoreUnreachable, WriteOutcomeUnknown
+from ddq.ops.diagnosis.late_causes import explain
 from ddq.server import ServerOptions, run_server
 from ddq.store.pipeline.runner import ScriptRunner
 from ddq.store.schema.keys import ROOTS, TOPICS_CONFIRMED

@@ -11,9 +11,9 @@ import zipfile
 import pytest
 
 from ddq.errors import InvalidArgument
-from ddq.store.runtime.backup.archive import MANIFEST, open_backup
-from ddq.store.runtime.backup.dumps import UnknownEncodingError, pieces_of
-from ddq.store.runtime.backup.entries import ENTRY, decode, encode
+from ddq.ops.backup.archive import MANIFEST, open_backup
+from ddq.ops.backup.dumps import UnknownEncodingError, pieces_of
+from ddq.ops.backup.entries import ENTRY, decode, encode
 from tests.store.test_restore import (  # noqa: F401 - fixtures
     contents,
     ddq,

@@ -12,10 +12,10 @@ import pytest
 
 from ddq.cli import main
 from ddq.errors import StoreUnreachable
+from ddq.ops.backup.archive import MANIFEST
+from ddq.ops.backup.commands import PERMISSIONS
+from ddq.ops.backup.entries import encode
 from ddq.store.pipeline.runner import ScriptRunner
-from ddq.store.runtime.backup.archive import MANIFEST
-from ddq.store.runtime.backup.commands import PERMISSIONS
-from ddq.store.runtime.backup.entries import encode
 from ddq.store.schema.keys import KEY_TYPES, ROOTS, TOPICS, TOPICS_CONFIRMED, ShardId, shard_of
 from ddq.store.schema.records import FORMAT
 from ddq.store.schema.scripts import script_texts

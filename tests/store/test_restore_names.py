@@ -8,9 +8,9 @@ import pytest
 
 from ddq.cli import main
 from ddq.errors import RevisionMismatch, StoreUnreachable, TopicNotFound
+from ddq.ops.backup import abandoned
+from ddq.ops.backup.staging import StagedShard
 from ddq.store.registry.topics import TopicRegistry
-from ddq.store.runtime.backup import abandoned
-from ddq.store.runtime.backup.staging import StagedShard
 from ddq.store.schema.keys import TOPICS
 from ddq.task import TaskState
 from tests.store.test_restore import (  # noqa: F401 - fixtures

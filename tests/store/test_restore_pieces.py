@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from ddq.store.runtime.backup import entries, snapshot, transfer
+from ddq.ops.backup import entries, snapshot, transfer
 from tests.store.test_restore import (  # noqa: F401 - fixtures
     contents,
     ddq,

@@ -9,8 +9,8 @@ from dataclasses import replace
 import pytest
 
 from ddq.errors import DdqError
+from ddq.ops.backup.staging import StagedShard
 from ddq.store.pipeline.runner import TopicStaleError
-from ddq.store.runtime.backup.staging import StagedShard
 from ddq.store.scheduler_api import Leadership
 from ddq.store.schema.keys import ROOTS, TOPICS, TOPICS_CONFIRMED, ShardId
 from ddq.store.schema.records import FORMAT

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from urllib.parse import urlencode, urlsplit
 
 from ddq.client import Access
-from ddq.console.server import ConsoleOptions, run_console
+from ddq.ops.console.server import ConsoleOptions, run_console
 
 STOP_TIMEOUT_S = 30.0
 

@@ -7,7 +7,7 @@ import pytest
 
 from ddq.cli import main
 from ddq.config import Settings
-from ddq.store.runtime.backup.commands import sender
+from ddq.ops.backup.commands import sender
 from ddq.store.runtime.open import open_store
 from ddq.store.schema.keys import ShardId
 from ddq.store.topology import open_topology, parse_store_url

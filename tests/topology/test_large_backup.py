@@ -12,8 +12,8 @@ import pytest
 from chaos.clusters.process import SentinelCluster
 from ddq.cli import main
 from ddq.config import Settings
-from ddq.store.runtime.backup import offload
-from ddq.store.runtime.backup.commands import PERMISSIONS
+from ddq.ops.backup import offload
+from ddq.ops.backup.commands import PERMISSIONS
 from ddq.store.runtime.open import open_store
 from ddq.store.topology import open_topology, parse_store_url
 from ddq.task import Durability, TopicSettings

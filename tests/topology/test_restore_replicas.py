@@ -7,9 +7,9 @@ import signal
 
 import pytest
 
-from ddq.store.runtime.backup import replicas
-from ddq.store.runtime.backup.restore import _Restore
-from ddq.store.runtime.backup.staging import Staging
+from ddq.ops.backup import replicas
+from ddq.ops.backup.restore import _Restore
+from ddq.ops.backup.staging import Staging
 from ddq.store.schema.keys import TOPICS
 from tests.compat.recordings import RECORDED
 from tests.support.store import needs_waitaof

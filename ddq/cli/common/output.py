@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-__lazy_modules__ = ["ddq.tables", "rich.console", "rich.text"]
+__lazy_modules__ = ["ddq.ops.tables", "rich.console", "rich.text"]
 
 import base64
 import json
@@ -18,9 +18,9 @@ from rich.text import Text
 
 from ddq.cli.common.exits import one_line
 from ddq.client import Task
-from ddq.diagnosis.summaries import summarize
 from ddq.durations import exact_span_text, span_text
-from ddq.tables import GAP, table_lines
+from ddq.ops.diagnosis.summaries import summarize
+from ddq.ops.tables import GAP, table_lines
 from ddq.visible import replace_hidden
 
 CELL_MAX_CHARS = 60

@@ -13,7 +13,7 @@ import signal
 import sys
 from collections.abc import AsyncIterator, Mapping, Sequence
 
-from ddq.diagnosis.error_lines import failure_lines
+from ddq.ops.diagnosis.error_lines import failure_lines
 from ddq.worker import Job, Retry
 
 STOP_TIMEOUT_S = 5.0

@@ -2,7 +2,7 @@
 -- "slots", and keeps the slot while it is READY or LEASED. Slots change only in this file.
 --
 -- A waiting task stays in the ready index, with WAITING added to its score. The slots are members of by_key.
--- They begin with a control byte, which no key contains; ddq/store/runtime/backup/reindex.py rebuilds them.
+-- They begin with a control byte, which no key contains; ddq/ops/backup/reindex.py rebuilds them.
 --   1, key, 0, due time (8 bytes), limit (2 bytes), id    A waiting task.
 --   2, key, 0, id                                         A slot.
 --   3, length of the id (2 bytes), id, key                The same slot, to be found without the task's records.
