@@ -28,7 +28,7 @@ from ddq.cli.common.exits import CommandError, close_stdout, complain, flush_or_
 from ddq.exit_codes import ExitCode
 
 if TYPE_CHECKING:
-    from ddq.cli.work.child import ParentLink
+    from ddq.processes.work.child import ParentLink
 
     _ParserError = typer.TyperException
 else:

@@ -7,7 +7,7 @@ import sys
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
-    from ddq.cli.work.child import ParentLink
+    from ddq.processes.work.child import ParentLink
 
 
 class CommandLine(NamedTuple):

@@ -13,7 +13,7 @@ import socket
 import sys
 
 from ddq import cli
-from ddq.cli.work.child import Assignment, ParentLink, dump_signal
+from ddq.processes.work.child import Assignment, ParentLink, dump_signal
 
 
 def main() -> int:

@@ -8,8 +8,8 @@ from unittest import mock
 
 import pytest
 
-from ddq.cli.work.adoption import Adoption
 from ddq.client import Client, TaskState
+from ddq.processes.work.adoption import Adoption
 
 
 @pytest.mark.parametrize("has_expired", [False, True])

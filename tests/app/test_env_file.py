@@ -10,8 +10,8 @@ from ddq.app import App
 from ddq.app.connection import Connection
 from ddq.cli import main
 from ddq.cli.common.exits import UsageError
-from ddq.cli.work.child import Assignment
 from ddq.client import Access
+from ddq.processes.work.child import Assignment
 
 LOADED = {"DDQ_ADDRESS": "unix:loaded", "DDQ_TOKEN": "loaded", "DDQ_TLS": "1"}
 

@@ -11,8 +11,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from ddq.cli.work import freezes
-from ddq.cli.work.task_board import Row
+from ddq.processes.work import freezes
+from ddq.processes.work.task_board import Row
 from tests.app.work_command import command, is_running, until
 
 __all__ = ["command"]

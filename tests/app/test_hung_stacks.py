@@ -2,11 +2,11 @@
 
 from unittest import mock
 
-from ddq.cli.work.child import Assignment, ParentLink
+from ddq.processes.work.child import Assignment, ParentLink
 
 
 def test_the_stacks_are_printed_once(capfd):
-    with mock.patch("ddq.cli.work.child.threading"):
+    with mock.patch("ddq.processes.work.child.threading"):
         link = ParentLink(mock.Mock(), 1, Assignment([], 30))
     link.attach(mock.Mock(observers=[]))
     link.hung(mock.Mock())

@@ -14,10 +14,10 @@ from types import SimpleNamespace
 import pytest
 
 from ddq.cli import main
-from ddq.cli.work.child import Assignment, dump_signal
-from ddq.cli.work.parent import WorkerPolicy
 from ddq.client import TaskState
 from ddq.processes.supervisor import Exit
+from ddq.processes.work.child import Assignment, dump_signal
+from ddq.processes.work.parent import WorkerPolicy
 from tests.app.work_command import command, is_running, until
 
 __all__ = ["command"]
@@ -214,7 +214,7 @@ def test_the_application_logs_a_crash_and_a_last_failure(command):
 
 
 async def test_a_child_that_hangs_in_its_import_is_reported(monkeypatch, caplog):
-    monkeypatch.setattr("ddq.cli.work.parent.SLOW_START_S", 0)
+    monkeypatch.setattr("ddq.processes.work.parent.SLOW_START_S", 0)
     sent = []
     child = SimpleNamespace(number=1, pid=7, report={}, settled=asyncio.Event(), signal=sent.append)
     WorkerPolicy(Assignment([], 0), 1, None).started(child)

@@ -18,9 +18,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ddq.app import App
-from ddq.cli.work.child import resident_bytes
 from ddq.client import NewTask, RetryPolicy, SyncClient
 from ddq.config import MIB
+from ddq.processes.work.child import resident_bytes
 from ddq.testing.embedded import running_server
 
 DDQ = [sys.executable, "-c", "import sys; from ddq.cli import main; sys.exit(main())"]

@@ -14,11 +14,11 @@ from google.protobuf.message import Message
 
 from chaos.eventually import eventually
 from ddq import errors
-from ddq.cli.work.child import resident_bytes
 from ddq.client import Access, Client
 from ddq.client.rpc.status import AttemptFailedError, transport_failure
 from ddq.client.rpc.stream import BUSY_S, IDLE_S, CallStream
 from ddq.config import MIB
+from ddq.processes.work.child import resident_bytes
 from ddq.v1 import delay_queue_service_pb2 as pb
 from tests.client.fake import FakeServer, refusal, serving
 

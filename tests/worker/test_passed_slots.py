@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from chaos.eventually import eventually
-from ddq.cli.work.task_board import TaskBoard, board_file, read_board
+from ddq.processes.work.task_board import TaskBoard, board_file, read_board
 from ddq.worker import Handler, Job, Verdict
 from ddq.worker.handlers import MixedHandler
 from ddq.worker.threads import DaemonThreads

@@ -24,7 +24,6 @@ from ddq.cli.common.options import (
     Utf8,
     span_option,
 )
-from ddq.cli.work.child import Assignment, ParentLink
 from ddq.cli.work.load_app import load_apps
 from ddq.cli.work.printing import print_summary
 from ddq.cli.work.reload import run_reloading
@@ -32,6 +31,7 @@ from ddq.cli.work.running import WorkerRun
 from ddq.cli.work.supervising import supervise
 from ddq.client import Access
 from ddq.config import DEFAULT_ADDRESS, StartupError, split_address
+from ddq.processes.work.child import Assignment, ParentLink
 from ddq.sizes import parse_size
 from ddq.telemetry.logs import add_fallback
 

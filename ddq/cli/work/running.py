@@ -14,7 +14,6 @@ import typer
 from ddq.cli.common.exits import complain
 from ddq.cli.common.output import emit
 from ddq.cli.common.signals import stopping
-from ddq.cli.work.child import ParentLink
 from ddq.cli.work.exec_handler import run_command
 from ddq.cli.work.printing import (
     announce,
@@ -26,6 +25,7 @@ from ddq.cli.work.printing import (
 )
 from ddq.client import Client
 from ddq.exit_codes import ExitCode
+from ddq.processes.work.child import ParentLink
 from ddq.worker import Job, Verdict, Worker
 from ddq.worker.signals import also_on_signals
 

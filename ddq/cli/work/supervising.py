@@ -12,12 +12,12 @@ from dataclasses import replace
 
 from ddq.cli.common.exits import CommandError, complain
 from ddq.cli.common.signals import stopping
-from ddq.cli.work.child import Assignment
-from ddq.cli.work.parent import WorkerPolicy
-from ddq.cli.work.task_board import board_file
 from ddq.config import StartupError
 from ddq.exit_codes import ExitCode
 from ddq.processes import ChildFailedError, ChildKilledError, ProcessSupervisor, Supervised
+from ddq.processes.work.child import Assignment
+from ddq.processes.work.parent import WorkerPolicy
+from ddq.processes.work.task_board import board_file
 from ddq.worker import WorkerStats
 
 EXIT_MAX_S = 20.0

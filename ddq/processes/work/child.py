@@ -17,10 +17,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
 
-from ddq.cli.work.adoption import Adoption, with_absolute_paths
-from ddq.cli.work.task_board import TaskBoard
 from ddq.client import Access
 from ddq.config import MIB
+from ddq.processes.work.adoption import Adoption, with_absolute_paths
+from ddq.processes.work.task_board import TaskBoard
 from ddq.worker import Worker
 from ddq.worker.execution import NOT_STARTED, Execution
 from ddq.worker.handlers import Ended

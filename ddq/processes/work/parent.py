@@ -11,13 +11,13 @@ from dataclasses import asdict, replace
 from typing import Any
 
 from ddq.child import reap_orphans
-from ddq.cli.work.adoption import Adoption
-from ddq.cli.work.child import STATS_PERIOD_S, Assignment, dump_signal
-from ddq.cli.work.freezes import FreezeWatch
-from ddq.cli.work.task_board import clear_board, read_board
 from ddq.exit_codes import ExitCode
 from ddq.processes.child_handle import Child
 from ddq.processes.supervisor import Exit, Policy, describe_exit
+from ddq.processes.work.adoption import Adoption
+from ddq.processes.work.child import STATS_PERIOD_S, Assignment, dump_signal
+from ddq.processes.work.freezes import FreezeWatch
+from ddq.processes.work.task_board import clear_board, read_board
 from ddq.telemetry.health import STOPPING, Readiness
 from ddq.worker import Verdict, WorkerStats
 from ddq.worker.completer import STOP_TIMEOUT_S

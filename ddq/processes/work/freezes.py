@@ -8,9 +8,9 @@ import signal
 import time
 from collections.abc import Sequence
 
-from ddq.cli.work.child import STATS_PERIOD_S, dump_signal
-from ddq.cli.work.task_board import Row, read_board
 from ddq.processes.child_handle import Child
+from ddq.processes.work.child import STATS_PERIOD_S, dump_signal
+from ddq.processes.work.task_board import Row, read_board
 
 log = logging.getLogger("ddq.worker")
 
