@@ -8,8 +8,8 @@ from unittest import mock
 
 from chaos.mutants.mistakes import Patch
 from ddq.node import run
-from ddq.node.terms import change
-from ddq.node.terms.state import user_at_start, user_of
+from ddq.node.guard import change
+from ddq.node.guard.state import user_at_start, user_of
 from ddq.store.unsafe_settings import Hazard
 
 

@@ -25,9 +25,9 @@ from chaos.mutants.successors import SUCCESSORS
 from chaos.mutants.tenants import TENANTS
 from ddq.client.codec import tasks as convert
 from ddq.errors import OutcomeUnknown
-from ddq.node.terms.change import TermChange
-from ddq.node.terms.membership import Group
-from ddq.node.terms.state import NodeState
+from ddq.node.guard.change import TermChange
+from ddq.node.guard.membership import Group
+from ddq.node.guard.state import NodeState
 from ddq.store.connection import Command, Connection, Reply
 from ddq.store.pipeline.every_node_sender import EveryNodeSender
 from ddq.store.pipeline.term_sender import TermSender

@@ -10,9 +10,9 @@ from typing import Any
 from unittest import mock
 
 from chaos.mutants.mistakes import Patch
-from ddq.node.terms import guard
-from ddq.node.terms.membership import Group
-from ddq.node.terms.state import NodeState
+from ddq.node.guard import guard
+from ddq.node.guard.membership import Group
+from ddq.node.guard.state import NodeState
 from ddq.scheduler.loop import Scheduler
 from ddq.scheduler.queue import Kind
 from ddq.scheduler.shard import Shard

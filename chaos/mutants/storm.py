@@ -14,7 +14,7 @@ from unittest import mock
 from chaos.mutants.mistakes import Patch, edited
 from ddq.app.retries import RetryRule
 from ddq.errors import Overloaded
-from ddq.node.terms.guard import Guard
+from ddq.node.guard.guard import Guard
 from ddq.store.pipeline.group_commit import GroupCommit
 from ddq.store.topology import SentinelTopology
 from ddq.worker.completer import Completer, StopReason

@@ -15,11 +15,11 @@ from chaos.simulation.store import sentinel, valkey
 from chaos.simulation.store.protocol import Session
 from chaos.simulation.store.sentinel import Sentinel, SentinelFile
 from chaos.simulation.store.valkey import Folder, Setting, Valkey
+from ddq.node.guard.access import Access, Sentinels
+from ddq.node.guard.joining import Joining
+from ddq.node.guard.state import term_of
 from ddq.node.local.config import DEFAULTS, Directives
 from ddq.node.local.hidden import HiddenServer
-from ddq.node.terms.access import Access, Sentinels
-from ddq.node.terms.joining import Joining
-from ddq.node.terms.state import term_of
 from ddq.store.sickness import SLOW_S, Sickness
 from ddq.store.term import Stamp
 

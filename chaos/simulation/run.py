@@ -112,10 +112,10 @@ def _guards_in_timeline(world: World) -> Iterator[None]:
 
     class Handler(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
-            if record.name.startswith("ddq.node.terms.guard"):
+            if record.name.startswith("ddq.node.guard.guard"):
                 world.tell(f"{world.loop.current.name}:", record.getMessage().replace(":6379", ""))
 
-    ddq, guards, handler = logging.getLogger("ddq"), logging.getLogger("ddq.node.terms"), Handler()
+    ddq, guards, handler = logging.getLogger("ddq"), logging.getLogger("ddq.node.guard"), Handler()
     level, propagates = guards.level, ddq.propagate
     ddq.addHandler(handler)
     guards.setLevel(logging.INFO)

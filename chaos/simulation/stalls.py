@@ -9,8 +9,8 @@ from typing import Any
 from unittest import mock
 
 from chaos.simulation.machine.loop import Loop
-from ddq.node.terms.guard import Guard
-from ddq.node.terms.membership import Group
+from ddq.node.guard.guard import Guard
+from ddq.node.guard.membership import Group
 from ddq.store.topology import Node, SentinelTopology
 
 STALL_S = 2.0

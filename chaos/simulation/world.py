@@ -281,11 +281,11 @@ def simulated(engine: Engine, setup: Setup, seed: int) -> Iterator[World]:
         "secrets.token_bytes": lambda count: world.entropy.token(count),  # noqa: PLW0108
         "ddq.entropy.SystemEntropy.token": lambda _, count: world.entropy.token(count),
         "ddq.entropy.SystemEntropy.random": lambda _: world.entropy.random(),
-        "ddq.node.terms.self_check.DiskProbe": lambda data: DiskProbe(world.host(data.name)),
+        "ddq.node.guard.self_check.DiskProbe": lambda data: DiskProbe(world.host(data.name)),
         # redis-py reads its version from disk for each connection.
         "importlib.metadata.version": _version,
         # It only logs a lack of space.
-        "ddq.node.terms.joining.watch_first_sync": _do_nothing,
+        "ddq.node.guard.joining.watch_first_sync": _do_nothing,
     }
     loop.set_exception_handler(lambda *_: None)
     with ExitStack() as stack:

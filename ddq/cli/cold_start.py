@@ -31,9 +31,9 @@ from ddq.exit_codes import ExitCode
 
 if TYPE_CHECKING:
     from ddq.node.first_start.survey import Survey
+    from ddq.node.guard.observer import Observer
     from ddq.node.peers import Gates
     from ddq.node.position import Position
-    from ddq.node.terms.observer import Observer
 
 app = typer.Typer(
     no_args_is_help=True, help="Inspect and restart a store whose data nodes were all down."
@@ -114,7 +114,7 @@ def elect(
 
     async def confirm() -> str:
         from ddq.node.first_start import requests as first  # noqa: PLC0415 - loaded when used
-        from ddq.node.terms import requests  # noqa: PLC0415 - loaded when used
+        from ddq.node.guard import requests  # noqa: PLC0415 - loaded when used
 
         if (found := await observe(observer)).has_terms:
             if objection := requests.objection(found, node):

@@ -243,9 +243,9 @@ def node(
     # Process 1 of a container ignores a signal that has no handler. Nothing needs saving yet.
     signal.signal(signal.SIGTERM, lambda *_: os._exit(ExitCode.OK))
     # Late, so that other commands do not load it.
+    from ddq.node.guard.access import Sentinels  # noqa: PLC0415
+    from ddq.node.guard.membership import NODES_MIN_COUNT  # noqa: PLC0415
     from ddq.node.run import NodeOptions, NodeStartError, become_server, check_force_master  # noqa: PLC0415
-    from ddq.node.terms.access import Sentinels  # noqa: PLC0415
-    from ddq.node.terms.membership import NODES_MIN_COUNT  # noqa: PLC0415
     from ddq.store.runtime.binary import find_server  # noqa: PLC0415
 
     logs.configure("info", log_format.value)

@@ -12,10 +12,10 @@ from ddq.cli.common.exits import complain
 from ddq.cli.node import parse_peers, parse_sentinels
 
 if TYPE_CHECKING:
+    from ddq.node.guard.access import Sentinels
+    from ddq.node.guard.observer import Observer
     from ddq.node.local.config import Login
     from ddq.node.peers import Gates
-    from ddq.node.terms.access import Sentinels
-    from ddq.node.terms.observer import Observer
 
 NodeConfigOption = Annotated[
     Path | None,
@@ -35,11 +35,11 @@ def reach(
 ) -> tuple[Gates, Observer]:
     """Return the means to query the nodes whose ports are closed, and all others."""
     # Late, so that other commands do not load them.
+    from ddq.node.guard.access import Access  # noqa: PLC0415
+    from ddq.node.guard.observer import Observer  # noqa: PLC0415
     from ddq.node.local.config import Directives  # noqa: PLC0415
     from ddq.node.local.tls import Tls  # noqa: PLC0415
     from ddq.node.peers import Gates  # noqa: PLC0415
-    from ddq.node.terms.access import Access  # noqa: PLC0415
-    from ddq.node.terms.observer import Observer  # noqa: PLC0415
     from ddq.text import read_text  # noqa: PLC0415
 
     directives, tls = Directives("", password), None
@@ -69,7 +69,7 @@ def sentinels_of(
     ca_file: Path | None,
 ) -> Sentinels:
     """Return the Sentinels that the options describe."""
-    from ddq.node.terms.access import Sentinels  # noqa: PLC0415 - see reach
+    from ddq.node.guard.access import Sentinels  # noqa: PLC0415 - see reach
 
     return Sentinels(
         parse_sentinels(addresses),

@@ -28,8 +28,8 @@ from ddq.cli.node_access import NodeConfigOption, reach, sentinels_of
 from ddq.exit_codes import ExitCode
 
 if TYPE_CHECKING:
-    from ddq.node.terms.membership import Group
-    from ddq.node.terms.observer import Observer
+    from ddq.node.guard.membership import Group
+    from ddq.node.guard.observer import Observer
 
 app = typer.Typer(
     no_args_is_help=True, help="Manage the terms that make every Sentinel failover safe."
@@ -45,7 +45,7 @@ async def observe(observer: Observer) -> Group:
 @contextlib.contextmanager
 def requesting(observer: Observer) -> Iterator[None]:
     """Report a rejected request as a conflict, and close the observer's links."""
-    from ddq.node.terms.requests import TermsError  # noqa: PLC0415 - loaded when used
+    from ddq.node.guard.requests import TermsError  # noqa: PLC0415 - loaded when used
 
     try:
         yield
@@ -57,7 +57,7 @@ def requesting(observer: Observer) -> Iterator[None]:
 
 async def show(observer: Observer) -> None:
     """Print each data node's term, role and guard, and what to do next."""
-    from ddq.node.terms.status import COLUMNS, read_status  # noqa: PLC0415 - loaded when used
+    from ddq.node.guard.status import COLUMNS, read_status  # noqa: PLC0415 - loaded when used
 
     with contextlib.closing(observer):
         rows, lines = await read_status(observer)
@@ -108,7 +108,7 @@ def remove(
 
     Reaches the nodes with the same options and environment variables as `ddq node`.
     """
-    from ddq.node.terms import requests  # noqa: PLC0415 - loaded when used
+    from ddq.node.guard import requests  # noqa: PLC0415 - loaded when used
 
     try:
         (address,) = parse_peers(node)

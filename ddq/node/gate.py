@@ -22,10 +22,10 @@ from typing import NoReturn
 import redis.exceptions
 
 from ddq.node.first_start.startup import FirstStart
+from ddq.node.guard.joining import Joining, read_stamp
+from ddq.node.guard.keeper import keep
 from ddq.node.local.config import Directives
 from ddq.node.local.hidden import HiddenServer
-from ddq.node.terms.joining import Joining, read_stamp
-from ddq.node.terms.keeper import keep
 from ddq.node.verify import OpenPortError, verify_server
 
 _POLL_S = 0.02

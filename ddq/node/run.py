@@ -18,6 +18,11 @@ from ddq.errors import DdqError
 from ddq.node.first_start.startup import FirstStart
 from ddq.node.first_start.survey import named_master
 from ddq.node.gate import Gate, listen
+from ddq.node.guard.access import Access, Sentinels
+from ddq.node.guard.change import NOWHERE
+from ddq.node.guard.joining import Joining
+from ddq.node.guard.observer import Observer
+from ddq.node.guard.settings import obstacles, stored_promise
 from ddq.node.local.config import (
     DEFAULTS,
     NAME,
@@ -33,11 +38,6 @@ from ddq.node.local.overrides import overrides
 from ddq.node.local.repair import adopt_folder, repair_log
 from ddq.node.local.tls import Tls
 from ddq.node.peers import Gates
-from ddq.node.terms.access import Access, Sentinels
-from ddq.node.terms.change import NOWHERE
-from ddq.node.terms.joining import Joining
-from ddq.node.terms.observer import Observer
-from ddq.node.terms.settings import obstacles, stored_promise
 from ddq.node.verify import refuse_open_port
 from ddq.store.runtime.append_only import AllZerosError
 from ddq.text import read_text

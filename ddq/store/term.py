@@ -2,7 +2,7 @@
 
 A *term* is a period in which the data nodes copy one node only, the term's *leader*. The first
 write of a term is its *stamp*, the hash ``ddq:term``. The stamp is replicated with the data, so it
-tells how recent each node's data is. ddq/node/terms/change.py starts a term, and explains why
+tells how recent each node's data is. ddq/node/guard/change.py starts a term, and explains why
 the new leader has every confirmed write.
 """
 

@@ -10,7 +10,7 @@ of term N has that user, so the node can copy no other master.
 This tour plays Sentinel's part on three real Valkey nodes.
 """
 
-from ddq.node.terms.change import TermChange
+from ddq.node.guard.change import TermChange
 from ddq.store.schema.keys import TERM
 from ddq.store.term import TICK
 from examples.tour.servers import Node, data_node, run

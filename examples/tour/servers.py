@@ -12,8 +12,8 @@ from tempfile import TemporaryDirectory, gettempdir
 
 from ddq.child import launched, send_signal
 from ddq.config import Settings
-from ddq.node.terms.link import Link, SocketLink, checked
-from ddq.node.terms.state import NodeState, read_state
+from ddq.node.guard.link import Link, SocketLink, checked
+from ddq.node.guard.state import NodeState, read_state
 from ddq.store import topology
 from ddq.store.connection import Command, Connection, Reply
 from ddq.store.runtime.binary import StoreStartError, wheel_server

@@ -1,4 +1,4 @@
-"""The steps of a term change, as in ddq/node/terms/change.py.
+"""The steps of a term change, as in ddq/node/guard/change.py.
 
 A guard starts at any time, reaches any nodes, takes one step on one node at a time, and may die
 after any step. A sick node is fenced in memory only, and takes part like any other node.

@@ -16,11 +16,11 @@ from ddq.cli.node import parse_peers, parse_sentinels
 from ddq.cli.node_access import reach
 from ddq.node import peers
 from ddq.node.first_start import requests
+from ddq.node.guard.access import Sentinels
 from ddq.node.local.config import Directives
 from ddq.node.local.tls import Tls
 from ddq.node.peers import Gates
 from ddq.node.position import State
-from ddq.node.terms.access import Sentinels
 from ddq.store.runtime.binary import wheel_server
 from ddq.text import PEM_MAX_KIB
 from tests.node.test_process import tls_lines, until_it_says

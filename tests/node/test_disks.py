@@ -10,10 +10,10 @@ from contextlib import suppress
 import pytest
 import redis
 
+from ddq.node.guard.change import promise_settings
+from ddq.node.guard.first_sync import DiskWatch
 from ddq.node.local.config import DEFAULTS, Directives
 from ddq.node.local.repair import repair_log
-from ddq.node.terms.change import promise_settings
-from ddq.node.terms.first_sync import DiskWatch
 from ddq.store.runtime.append_only import AllZerosError, trim_zeros
 from ddq.store.runtime.binary import StoreStartError, wheel_server
 from ddq.store.runtime.embedded import EmbeddedStore

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from ddq.node.terms.link import as_pairs
-from ddq.node.terms.state import user_of
+from ddq.node.guard.link import as_pairs
+from ddq.node.guard.state import user_of
 from ddq.store.barrier import DataNodes
 from ddq.store.runtime.checks.node_settings import of_node, of_priorities
 from ddq.store.runtime.checks.queries import read_config

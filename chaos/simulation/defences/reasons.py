@@ -93,35 +93,35 @@ _PYTHON = {
     },
     # The guards
     "the plan rarely misses that the furthest disk is full: tests/node/terms/test_guard_model.py": {
-        "node/terms/change": ["nodes=usable"],
+        "node/guard/change": ["nodes=usable"],
     },
     "a node joins beside a copy and a sick disk in one of a thousand seeds; no test is known": {
-        "node/terms/plan": ["can_start(sure)", "group.sick & set(joining)"],
+        "node/guard/plan": ["can_start(sure)", "group.sick & set(joining)"],
     },
     "no operator elects a node: tests/node/terms/test_failovers.py": {
-        "node/terms/change": ["self.forced", "self.imposed"],
+        "node/guard/change": ["self.forced", "self.imposed"],
     },
     "the members never change: tests/node/terms/test_guard_schedules.py": {
-        "node/terms/change node/terms/plan": ["members.keys() != "],
-        "node/terms/guard": ["group.foreign", "not group.stamp.members"],
+        "node/guard/change node/guard/plan": ["members.keys() != "],
+        "node/guard/guard": ["group.foreign", "not group.stamp.members"],
     },
     "no operator removes a node: tests/node/terms/test_removal.py": {
-        "node/terms/change": ["self.leaving"],
+        "node/guard/change": ["self.leaving"],
     },
     "no guard of an older release ends the terms: tests/node/terms/test_guard_schedules.py": {
-        "node/terms/plan": ["group.runs_without_terms"],
+        "node/guard/plan": ["group.runs_without_terms"],
     },
     "the Sentinels know the master's name: tests/node/terms/test_choice.py": {
-        "node/terms/choice": ["read_choice: if address is None"],
+        "node/guard/choice": ["read_choice: if address is None"],
     },
     "no node runs without terms: tests/node/test_first_start.py": {
-        "node/terms/joining": ["about_nodes_without_terms:"],
+        "node/guard/joining": ["about_nodes_without_terms:"],
     },
     "a guard rarely loses all Sentinels: tests/node/terms/test_roster.py": {
-        "node/terms/choice": ["combine: if not reports"],
+        "node/guard/choice": ["combine: if not reports"],
     },
     "its callers have a leader, so no test can reach it": {
-        "node/terms/copies": ["has_long_copy: if leader is None"],
+        "node/guard/copies": ["has_long_copy: if leader is None"],
     },
     # The client
     "the application uses its client correctly: tests/client/test_retry.py": {

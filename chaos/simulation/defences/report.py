@@ -25,7 +25,7 @@ _FILES = {
         "pipeline/steps pipeline/rollback topology/leader"
     ),
     "scheduler/{}.py": "visit",
-    "node/terms/{}.py": "change choice copies guard joining membership plan step_down trial",
+    "node/guard/{}.py": "change choice copies guard joining membership plan step_down trial",
     "client/rpc/{}.py": "call outcome",
     "worker/{}.py": "completer fetcher heartbeater",
 }

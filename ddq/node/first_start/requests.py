@@ -7,13 +7,13 @@ import contextlib
 from dataclasses import replace
 
 from ddq.node.first_start.survey import Survey, take_survey
+from ddq.node.guard.joining import about_nodes_without_terms
+from ddq.node.guard.membership import Group
+from ddq.node.guard.observer import Observer
+from ddq.node.guard.requests import TermsError
 from ddq.node.peers import ELECT, STUCK, Gates
 from ddq.node.position import State
 from ddq.node.reasons import ASK_INTERVAL_S
-from ddq.node.terms.joining import about_nodes_without_terms
-from ddq.node.terms.membership import Group
-from ddq.node.terms.observer import Observer
-from ddq.node.terms.requests import TermsError
 
 _OPEN_TIMEOUT_S = 20.0
 

@@ -10,16 +10,16 @@ from dataclasses import dataclass, field, replace
 
 from ddq.node.first_start.comparison import accounts_for
 from ddq.node.first_start.survey import Survey, take_survey
+from ddq.node.guard.advice import newest
+from ddq.node.guard.joining import Joining, about_nodes_without_terms
+from ddq.node.guard.link import LinkError, checked
+from ddq.node.guard.membership import Group
+from ddq.node.guard.observer import Observer
 from ddq.node.local.contents import parse_starts
 from ddq.node.local.hidden import HiddenServer
 from ddq.node.peers import ELECT, Gates
 from ddq.node.position import Position, Report, State
 from ddq.node.reasons import ASK_INTERVAL_S, WaitLog
-from ddq.node.terms.advice import newest
-from ddq.node.terms.joining import Joining, about_nodes_without_terms
-from ddq.node.terms.link import LinkError, checked
-from ddq.node.terms.membership import Group
-from ddq.node.terms.observer import Observer
 from ddq.store.schema.keys import STARTS
 from ddq.store.term import Stamp
 

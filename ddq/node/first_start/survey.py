@@ -7,10 +7,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from ddq.node.first_start.comparison import newest
+from ddq.node.guard.choice import Choice
+from ddq.node.guard.observer import Observer
 from ddq.node.peers import Gates
 from ddq.node.position import Position, Report, State
-from ddq.node.terms.choice import Choice
-from ddq.node.terms.observer import Observer
 
 _UNLISTED = "is not in --peers; list it, or stop it, or make the Sentinels forget it"
 

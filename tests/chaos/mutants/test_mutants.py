@@ -23,11 +23,11 @@ from ddq.client import Client, NewTask
 from ddq.client.codec import tasks as convert
 from ddq.client.rpc.order import TaskLocks
 from ddq.errors import OutcomeUnknown
-from ddq.node.terms import change
-from ddq.node.terms.change import TermChange
-from ddq.node.terms.guard import Guard
-from ddq.node.terms.membership import Group
-from ddq.node.terms.state import NodeState
+from ddq.node.guard import change
+from ddq.node.guard.change import TermChange
+from ddq.node.guard.guard import Guard
+from ddq.node.guard.membership import Group
+from ddq.node.guard.state import NodeState
 from ddq.scheduler.loop import Scheduler
 from ddq.scheduler.visit import Visitor
 from ddq.server.delivery.long_poll import Retrieval

@@ -110,7 +110,7 @@ def test_counting_changes_no_digest(engine, tmp_path_factory, defences):
     with report.counting():
         counted = play(engine, plan, tmp_path_factory.mktemp("counted"))
     files = {defences[key].file for key in (python.DECIDED | engine.decided) & defences.keys()}
-    assert {"ddq/node/terms/plan.py", "ddq/store/lua/acquire.lua"} <= files
+    assert {"ddq/node/guard/plan.py", "ddq/store/lua/acquire.lua"} <= files
     assert play(engine, plan, tmp_path_factory.mktemp("plain")) == counted
 
 

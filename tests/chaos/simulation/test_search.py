@@ -24,7 +24,7 @@ from chaos.simulation.search import shrink
 from chaos.simulation.setup import Setup
 from chaos.simulation.stalls import stalled
 from ddq.config import Settings
-from ddq.node.terms import guard, plan
+from ddq.node.guard import guard, plan
 from ddq.scheduler import Scheduler
 from ddq.store.topology import leader
 

@@ -9,8 +9,8 @@ from pathlib import Path
 from chaos.clusters.process.launch import launch
 from chaos.clusters.process.loopback import LoopbackNet
 from chaos.eventually import eventually
+from ddq.node.guard.link import LinkError, SocketLink, checked
 from ddq.node.local.config import NAME
-from ddq.node.terms.link import LinkError, SocketLink, checked
 from ddq.store.runtime.binary import wheel_server
 from ddq.store.topology.info import info_fields
 

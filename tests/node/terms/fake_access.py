@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 
-from ddq.node.terms.access import Sentinels
-from ddq.node.terms.link import CHANGE_TIMEOUT_S, LinkError
+from ddq.node.guard.access import Sentinels
+from ddq.node.guard.link import CHANGE_TIMEOUT_S, LinkError
 from tests.node.terms.fake_nodes import ROUNDING_S, encoded
 
 

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field, replace
 
 from redis.exceptions import ResponseError
 
-from ddq.node.terms.change import CALLS, STAMP
-from ddq.node.terms.state import READ_COPY
+from ddq.node.guard.change import CALLS, STAMP
+from ddq.node.guard.state import READ_COPY
 from ddq.store.term import Stamp
 
 PASSWORD = "shared"

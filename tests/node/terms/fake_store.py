@@ -9,10 +9,10 @@ import asyncio
 import itertools
 from dataclasses import replace
 
-from ddq.node.terms.choice import Choice
-from ddq.node.terms.guard import TURN_S, Guard
-from ddq.node.terms.observer import Observer, guard_name
-from ddq.node.terms.state import term_of, user_at_start, user_of
+from ddq.node.guard.choice import Choice
+from ddq.node.guard.guard import TURN_S, Guard
+from ddq.node.guard.observer import Observer, guard_name
+from ddq.node.guard.state import term_of, user_at_start, user_of
 from ddq.store.sickness import REPORT_SETTING, SLOW_S, Sickness
 from ddq.store.term import Stamp
 from tests.node.terms.fake_access import FakeAccess, address

@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from ddq.node.terms.membership import Group
-from ddq.node.terms.state import NodeState, user_of
+from ddq.node.guard.membership import Group
+from ddq.node.guard.state import NodeState, user_of
 from ddq.store.term import Stamp
 
 TERM = 4

@@ -48,7 +48,7 @@ def running_store(engine, order, copy_s=0.5, *, checks_disks=True, deadline_s=5)
         mock.patch.object(World, "run_id", ordered_id),
         nullcontext()
         if checks_disks
-        else mock.patch("ddq.node.terms.self_check.SelfCheck.run", no_check),
+        else mock.patch("ddq.node.guard.self_check.SelfCheck.run", no_check),
     ):
         setup = Setup(len(order), copy_s=copy_s, shares_disk=False)
         with simulated(engine, setup, seed=0) as world:

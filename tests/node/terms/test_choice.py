@@ -5,8 +5,8 @@ from unittest import mock
 
 import pytest
 
-from ddq.node.terms.choice import Choice, Peer, combine, read_choice
-from ddq.node.terms.link import LinkError
+from ddq.node.guard.choice import Choice, Peer, combine, read_choice
+from ddq.node.guard.link import LinkError
 from tests.node.terms.fake_nodes import encoded
 
 

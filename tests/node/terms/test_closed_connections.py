@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from ddq.node.terms import requests
-from ddq.node.terms.observer import Observer
+from ddq.node.guard import requests
+from ddq.node.guard.observer import Observer
 from ddq.store.connection import NotSentError, ReplyLostError
 from ddq.store.runtime.checks.queries import query
 from ddq.store.topology import Node

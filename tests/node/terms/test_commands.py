@@ -8,11 +8,11 @@ import pytest
 
 from chaos.eventually import eventually
 from ddq.config import Settings
+from ddq.node.guard.change import CALLS, DETACH, ChangeError, TermChange, seal
+from ddq.node.guard.link import LinkError, checked
+from ddq.node.guard.settings import stored_promise
+from ddq.node.guard.state import read_state, user_of
 from ddq.node.local.config import NAME, PREVIOUS_NAME
-from ddq.node.terms.change import CALLS, DETACH, ChangeError, TermChange, seal
-from ddq.node.terms.link import LinkError, checked
-from ddq.node.terms.settings import stored_promise
-from ddq.node.terms.state import read_state, user_of
 from ddq.store.barrier import FAST
 from ddq.store.queries import task_history
 from ddq.store.schema.keys import TERM, TOPICS, TOPICS_CONFIRMED

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from ddq.node.terms.copies import has_lost_link, has_silent_link, slow_receivers
-from ddq.node.terms.state import NodeState
+from ddq.node.guard.copies import has_lost_link, has_silent_link, slow_receivers
+from ddq.node.guard.state import NodeState
 from ddq.store.sickness import REPORT_SETTING, Sickness
 from ddq.store.term import Stamp
 from tests.node.terms import observations

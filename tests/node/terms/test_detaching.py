@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 from chaos.eventually import eventually
-from ddq.node.terms.change import DETACH
+from ddq.node.guard.change import DETACH
 from ddq.store.runtime.binary import wheel_server
 from tests.node.terms.bare import PATIENCE_S, PORT, servers
 

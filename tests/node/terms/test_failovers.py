@@ -256,7 +256,7 @@ async def test_a_forced_master_admits_a_node_that_starts_later(tmp_path):
 
 def test_the_keeper_closes_a_connection_that_the_gate_left_open():
     ours, theirs = socket.socketpair()
-    code = "import os, asyncio; from ddq.node.terms.keeper import keep\n"
+    code = "import os, asyncio; from ddq.node.guard.keeper import keep\n"
     code += "keep(os.getppid(), lambda _: asyncio.sleep(600))"
     command = [sys.executable, "-c", code]
     with ours, subprocess.Popen(command, pass_fds=[theirs.fileno()], process_group=0) as keeper:

@@ -4,7 +4,7 @@ import contextlib
 
 import pytest
 
-from ddq.node.terms.link import LinkError, SocketLink
+from ddq.node.guard.link import LinkError, SocketLink
 from tests.node.terms.site import running
 from tests.node.terms.test_secured import NEW, Secured
 

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ddq.node.terms.state import user_at_start, user_of
+from ddq.node.guard.state import user_at_start, user_of
 from ddq.store.term import Stamp
 from tests import profiles
 from tests.node.terms.fake_access import address

@@ -7,10 +7,10 @@ from dataclasses import replace
 
 import pytest
 
-from ddq.node.terms import change, membership
-from ddq.node.terms.change import TermChange
-from ddq.node.terms.membership import Group
-from ddq.node.terms.state import NodeState, term_of, user_of
+from ddq.node.guard import change, membership
+from ddq.node.guard.change import TermChange
+from ddq.node.guard.membership import Group
+from ddq.node.guard.state import NodeState, term_of, user_of
 from tests.node.terms import fake_store
 from tests.node.terms.fake_nodes import SICK_DISKS, FakeNode
 from tests.node.terms.fake_store import FakeStore, LostWriteError

@@ -3,11 +3,11 @@
 from dataclasses import replace
 from types import SimpleNamespace
 
-from ddq.node.terms import first_sync
-from ddq.node.terms.advice import problem
-from ddq.node.terms.choice import Choice
-from ddq.node.terms.membership import group_of
-from ddq.node.terms.state import NodeState
+from ddq.node.guard import first_sync
+from ddq.node.guard.advice import problem
+from ddq.node.guard.choice import Choice
+from ddq.node.guard.membership import group_of
+from ddq.node.guard.state import NodeState
 from ddq.store.term import Stamp
 
 STAMP = Stamp(1, 0, "a", {"a:1": "a", "b:1": "b", "c:1": "c"}, "store", enabled=True)

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from ddq.node.terms.choice import Choice
-from ddq.node.terms.copies import SILENT_COPY_S
-from ddq.node.terms.plan import (
+from ddq.node.guard.choice import Choice
+from ddq.node.guard.copies import SILENT_COPY_S
+from ddq.node.guard.plan import (
     CATCH_UP_S,
     HANDSHAKE_S,
     PROMOTION_S,

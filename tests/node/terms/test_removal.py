@@ -7,10 +7,10 @@ import pytest
 from hypothesis import settings
 from hypothesis.stateful import initialize, rule, run_state_machine_as_test
 
-from ddq.node.terms import requests
-from ddq.node.terms.change import TermChange
-from ddq.node.terms.membership import Group
-from ddq.node.terms.observer import Observer
+from ddq.node.guard import requests
+from ddq.node.guard.change import TermChange
+from ddq.node.guard.membership import Group
+from ddq.node.guard.observer import Observer
 from tests.node.terms.fake_access import FakeAccess, address
 from tests.node.terms.fake_store import FakeStore, LostWriteError
 from tests.node.terms.test_guard_model import BUDGETS, HOST, HOSTS, GuardMachine

@@ -1,8 +1,8 @@
 """A guard follows replaced hosts, and leaves their old addresses alone."""
 
-from ddq.node.terms.access import Memory
-from ddq.node.terms.choice import Choice, Peer, combine
-from ddq.node.terms.roster import Roster
+from ddq.node.guard.access import Memory
+from ddq.node.guard.choice import Choice, Peer, combine
+from ddq.node.guard.roster import Roster
 
 A, B, C, D, E, F = (f"127.0.0.{n}:1" for n in range(1, 7))
 

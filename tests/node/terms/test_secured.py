@@ -12,9 +12,9 @@ import pytest
 
 from chaos.clusters.resp import ReplyError
 from ddq.config import Settings
+from ddq.node.guard.link import LinkError, SocketLink
+from ddq.node.guard.settings import obstacles
 from ddq.node.local.config import DEFAULTS, Directives
-from ddq.node.terms.link import LinkError, SocketLink
-from ddq.node.terms.settings import obstacles
 from ddq.store.runtime.open import open_store
 from ddq.store.topology import open_topology, parse_store_url
 from tests.node.terms.site import PATIENCE_S, Site, running

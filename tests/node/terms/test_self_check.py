@@ -8,11 +8,11 @@ import threading
 import pytest
 
 from chaos.eventually import eventually
+from ddq.node.guard import disk_probe
+from ddq.node.guard.self_check import CopyWatch, SelfCheck
+from ddq.node.guard.settings import stored_promise
+from ddq.node.guard.state import read_state
 from ddq.node.local.config import NAME
-from ddq.node.terms import disk_probe
-from ddq.node.terms.self_check import CopyWatch, SelfCheck
-from ddq.node.terms.settings import stored_promise
-from ddq.node.terms.state import read_state
 from ddq.store.sickness import REPORT_SETTING, Sickness
 from tests.node.terms.bare import PATIENCE_S, PROGRAMS, servers
 

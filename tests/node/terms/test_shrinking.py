@@ -4,7 +4,7 @@ import contextlib
 
 import pytest
 
-from ddq.node.terms import requests
+from ddq.node.guard import requests
 from tests.node.terms.fake_store import FakeStore
 from tests.node.terms.test_closed_connections import finish, operator
 

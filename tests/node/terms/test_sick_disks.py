@@ -5,8 +5,8 @@ import resource
 import pytest
 
 from chaos.eventually import eventually
-from ddq.node.terms.link import LinkError
-from ddq.node.terms.settings import stored_promise
+from ddq.node.guard.link import LinkError
+from ddq.node.guard.settings import stored_promise
 from tests.node.terms.bare import PROGRAMS, servers
 from tests.node.terms.site import PATIENCE_S, running
 

@@ -6,11 +6,11 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from ddq.node.terms.advice import problem
-from ddq.node.terms.choice import Choice
-from ddq.node.terms.membership import group_of
-from ddq.node.terms.state import NodeState, user_at_start
-from ddq.node.terms.status import read_status
+from ddq.node.guard.advice import problem
+from ddq.node.guard.choice import Choice
+from ddq.node.guard.membership import group_of
+from ddq.node.guard.state import NodeState, user_at_start
+from ddq.node.guard.status import read_status
 from ddq.store.sickness import REPORT_SETTING, Sickness
 from ddq.store.term import Stamp
 

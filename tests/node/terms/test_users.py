@@ -4,14 +4,14 @@ import contextlib
 
 import pytest
 
+from ddq.node.guard.access import Access, Sentinels
+from ddq.node.guard.advice import problem
+from ddq.node.guard.choice import Choice
+from ddq.node.guard.membership import group_of
+from ddq.node.guard.observer import Observer
+from ddq.node.guard.plan import plan
+from ddq.node.guard.state import user_of
 from ddq.node.local.config import Directives
-from ddq.node.terms.access import Access, Sentinels
-from ddq.node.terms.advice import problem
-from ddq.node.terms.choice import Choice
-from ddq.node.terms.membership import group_of
-from ddq.node.terms.observer import Observer
-from ddq.node.terms.plan import plan
-from ddq.node.terms.state import user_of
 from tests.node.terms.test_commands import new_store, start, state
 
 __all__ = ["start"]

@@ -15,7 +15,7 @@ The simulation is known to be simpler in these ways:
 - A jump of the clock changes TIME and causes TILT, but moves no timer. The real programs' timeouts
   and ages follow the wall clock, so a jump shortens or extends a CLIENT PAUSE, for example.
 - A Sentinel knows all nodes and Sentinels from the start, and does not crash in a coordinated
-  failover; see ddq/node/terms/sentinel_links.py.
+  failover; see ddq/node/guard/sentinel_links.py.
 - Of a Sentinel's long waits, only the lengths are compared: the end of TILT, the election timeout,
   and the replacement of a silent link. Giving up on a master that reports to be a replica, and
   re-pointing a replica of the wrong master, follow Sentinel's source and have no test.

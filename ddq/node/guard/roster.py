@@ -5,9 +5,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable, Mapping
 
-from ddq.node.terms.access import Memory
-from ddq.node.terms.choice import Choice
-from ddq.node.terms.link import split_address
+from ddq.node.guard.access import Memory
+from ddq.node.guard.choice import Choice
+from ddq.node.guard.link import split_address
 from ddq.store.topology.node import Node
 from ddq.store.topology.retirement import Retirements, is_whole
 

@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from ddq.node.terms.state import NodeState
+from ddq.node.guard.state import NodeState
 from ddq.store.term import Stamp, awaited, is_majority
 
 NODES_MIN_COUNT = 3

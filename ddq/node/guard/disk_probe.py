@@ -13,8 +13,8 @@ from concurrent.futures import Future
 from pathlib import Path
 from typing import TypeVar
 
+from ddq.node.guard.settings import stored_promise
 from ddq.node.local.config import NAME
-from ddq.node.terms.settings import stored_promise
 from ddq.store.sickness import SLOW_S, Sickness
 
 T = TypeVar("T")

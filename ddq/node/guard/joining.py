@@ -15,18 +15,18 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from ddq.node.guard.access import Access
+from ddq.node.guard.change import DETACH, STAMP, seal, start_settings
+from ddq.node.guard.first_sync import watch_first_sync
+from ddq.node.guard.guard import Guard
+from ddq.node.guard.membership import Group
+from ddq.node.guard.observer import Observer, guard_name
+from ddq.node.guard.plan import ELECTION_S
+from ddq.node.guard.self_check import SelfCheck
+from ddq.node.guard.state import READ_COPY, term_of
 from ddq.node.local.config import Directives
 from ddq.node.local.hidden import HiddenServer
 from ddq.node.reasons import ASK_INTERVAL_S, WaitLog
-from ddq.node.terms.access import Access
-from ddq.node.terms.change import DETACH, STAMP, seal, start_settings
-from ddq.node.terms.first_sync import watch_first_sync
-from ddq.node.terms.guard import Guard
-from ddq.node.terms.membership import Group
-from ddq.node.terms.observer import Observer, guard_name
-from ddq.node.terms.plan import ELECTION_S
-from ddq.node.terms.self_check import SelfCheck
-from ddq.node.terms.state import READ_COPY, term_of
 from ddq.store.runtime.server_words import quoted
 from ddq.store.schema.keys import TERM
 from ddq.store.term import Stamp

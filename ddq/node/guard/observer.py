@@ -10,13 +10,13 @@ from collections.abc import Collection
 from dataclasses import replace
 from functools import partial
 
-from ddq.node.terms.access import Access
-from ddq.node.terms.choice import Choice, combine, read_choice
-from ddq.node.terms.link import LinkError, checked
-from ddq.node.terms.membership import NODES_MIN_COUNT, Group, group_of
-from ddq.node.terms.poller import Poller
-from ddq.node.terms.roster import Roster
-from ddq.node.terms.state import NodeState, read_state
+from ddq.node.guard.access import Access
+from ddq.node.guard.choice import Choice, combine, read_choice
+from ddq.node.guard.link import LinkError, checked
+from ddq.node.guard.membership import NODES_MIN_COUNT, Group, group_of
+from ddq.node.guard.poller import Poller
+from ddq.node.guard.roster import Roster
+from ddq.node.guard.state import NodeState, read_state
 
 FOREIGN = "has the data of another store; give it the right data folder, or an empty one"
 _GUARD = re.compile(rb" name=(ddq-guard/\S+)")

@@ -14,11 +14,11 @@ from pathlib import Path
 from typing import Any
 
 from ddq.config import MIB
+from ddq.node.guard.access import Access
+from ddq.node.guard.disk_probe import in_daemon_thread
+from ddq.node.guard.link import Link, checked
+from ddq.node.guard.poller import Poller
 from ddq.node.reasons import ASK_INTERVAL_S, WaitLog
-from ddq.node.terms.access import Access
-from ddq.node.terms.disk_probe import in_daemon_thread
-from ddq.node.terms.link import Link, checked
-from ddq.node.terms.poller import Poller
 from ddq.store.topology.info import info_fields
 
 _SAMPLE_S = 0.02

@@ -15,18 +15,18 @@ from dataclasses import replace
 from math import inf
 from typing import NoReturn
 
-from ddq.node.terms.advice import problem
-from ddq.node.terms.change import ChangeError, TermChange
-from ddq.node.terms.choice import Choice
-from ddq.node.terms.copies import slow_receivers
-from ddq.node.terms.link import QUERY_TIMEOUT_S, LinkError, checked
-from ddq.node.terms.membership import Group
-from ddq.node.terms.monitoring import monitor
-from ddq.node.terms.observer import Observer, unguarded
-from ddq.node.terms.plan import UNBLOCKED_AFTER_S, Action, Change, Failover, Monitor, Repair, plan
-from ddq.node.terms.state import NodeState
-from ddq.node.terms.step_down import detach_for_failover, step_down, step_down_for_failover
-from ddq.node.terms.trial import Trial
+from ddq.node.guard.advice import problem
+from ddq.node.guard.change import ChangeError, TermChange
+from ddq.node.guard.choice import Choice
+from ddq.node.guard.copies import slow_receivers
+from ddq.node.guard.link import QUERY_TIMEOUT_S, LinkError, checked
+from ddq.node.guard.membership import Group
+from ddq.node.guard.monitoring import monitor
+from ddq.node.guard.observer import Observer, unguarded
+from ddq.node.guard.plan import UNBLOCKED_AFTER_S, Action, Change, Failover, Monitor, Repair, plan
+from ddq.node.guard.state import NodeState
+from ddq.node.guard.step_down import detach_for_failover, step_down, step_down_for_failover
+from ddq.node.guard.trial import Trial
 from ddq.store.sickness import BLOCKED_SUFFIX
 from ddq.store.term import is_majority
 

@@ -13,9 +13,9 @@ import re
 from collections.abc import Iterable
 from dataclasses import replace
 
-from ddq.node.terms.change import DETACH
-from ddq.node.terms.link import Link, LinkError, checked
-from ddq.node.terms.state import NodeState
+from ddq.node.guard.change import DETACH
+from ddq.node.guard.link import Link, LinkError, checked
+from ddq.node.guard.state import NodeState
 from ddq.store.topology.info import info_fields
 
 _PAUSE = ("CLIENT", "PAUSE", 1_000, "WRITE")

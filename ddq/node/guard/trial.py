@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass, field
 
-from ddq.node.terms.change import STORE_PROMISE, ChangeError
-from ddq.node.terms.link import checked
-from ddq.node.terms.membership import Group
-from ddq.node.terms.state import NodeState
-from ddq.node.terms.steps import on_each, timeout_of
+from ddq.node.guard.change import STORE_PROMISE, ChangeError
+from ddq.node.guard.link import checked
+from ddq.node.guard.membership import Group
+from ddq.node.guard.state import NodeState
+from ddq.node.guard.steps import on_each, timeout_of
 from ddq.store.sickness import Sickness
 
 

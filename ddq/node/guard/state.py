@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 
+from ddq.node.guard.link import QUERY_TIMEOUT_S, Link, as_pairs, checked
 from ddq.node.local.contents import databases
-from ddq.node.terms.link import QUERY_TIMEOUT_S, Link, as_pairs, checked
 from ddq.store.connection import Command
 from ddq.store.schema.keys import TERM
 from ddq.store.sickness import SETTINGS, Sickness, sickness_of

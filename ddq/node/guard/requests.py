@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 
-from ddq.node.terms.advice import newest
-from ddq.node.terms.change import ChangeError, TermChange
-from ddq.node.terms.membership import NODES_MIN_COUNT, Group
-from ddq.node.terms.observer import Observer, unguarded
-from ddq.node.terms.step_down import step_down
-from ddq.node.terms.trial import Trial
+from ddq.node.guard.advice import newest
+from ddq.node.guard.change import ChangeError, TermChange
+from ddq.node.guard.membership import NODES_MIN_COUNT, Group
+from ddq.node.guard.observer import Observer, unguarded
+from ddq.node.guard.step_down import step_down
+from ddq.node.guard.trial import Trial
 
 READY_TIMEOUT_S = 5.0
 DONE_TIMEOUT_S = 30.0

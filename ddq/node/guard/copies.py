@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from math import inf
 
-from ddq.node.terms.membership import Group
-from ddq.node.terms.state import NodeState
+from ddq.node.guard.membership import Group
+from ddq.node.guard.state import NodeState
 from ddq.store.sickness import Sickness
 from ddq.store.term import is_majority
 

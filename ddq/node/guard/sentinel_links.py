@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import re
 
-from ddq.node.terms.link import Link, LinkError, checked
+from ddq.node.guard.link import Link, LinkError, checked
 
 _POLL_S = 0.03
 _POLLS_COUNT = 50

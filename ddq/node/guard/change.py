@@ -24,11 +24,11 @@ from importlib.resources import files
 
 import redis.exceptions
 
-from ddq.node.terms.link import LinkError, checked, split_address
-from ddq.node.terms.membership import Group, group_of
-from ddq.node.terms.sentinel_links import until_sentinels_reconnect
-from ddq.node.terms.state import PREFIX, NodeState, read_state, user_at_start, user_of
-from ddq.node.terms.steps import on_each, timeout_of
+from ddq.node.guard.link import LinkError, checked, split_address
+from ddq.node.guard.membership import Group, group_of
+from ddq.node.guard.sentinel_links import until_sentinels_reconnect
+from ddq.node.guard.state import PREFIX, NodeState, read_state, user_at_start, user_of
+from ddq.node.guard.steps import on_each, timeout_of
 from ddq.store.connection import Command
 from ddq.store.schema.keys import TERM
 from ddq.store.term import COPY_STAMP, Stamp, is_majority
@@ -43,7 +43,7 @@ can drop connections, as a Kubernetes Service does, and so can ``::1`` on a host
 """
 DETACH = ("REPLICAOF", *split_address(NOWHERE))
 """Ends a node's replication, but still allows a partial resync."""
-CALLS = files("ddq.node.terms").joinpath("calls.lua").read_text(encoding="utf-8")
+CALLS = files("ddq.node.guard").joinpath("calls.lua").read_text(encoding="utf-8")
 # DEL comes first, because a script that has begun to write may continue on a full store.
 STAMP = "redis.call('DEL', KEYS[1]) redis.call('HSET', KEYS[1], unpack(ARGV))" + COPY_STAMP
 STORE_PROMISE = ("CONFIG", "REWRITE")

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from ddq.node.terms.choice import Choice
-from ddq.node.terms.membership import Group
-from ddq.node.terms.observer import Observer
-from ddq.node.terms.plan import lacks_most_disks
+from ddq.node.guard.choice import Choice
+from ddq.node.guard.membership import Group
+from ddq.node.guard.observer import Observer
+from ddq.node.guard.plan import lacks_most_disks
 from ddq.store.sickness import Sickness, diagnose
 from ddq.store.term import is_majority
 from ddq.store.topology.info import replica_lags_s

@@ -15,9 +15,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeAlias
 
-from ddq.node.terms.change import DETACH, NOWHERE, seal
-from ddq.node.terms.choice import Choice
-from ddq.node.terms.copies import (
+from ddq.node.guard.change import DETACH, NOWHERE, seal
+from ddq.node.guard.choice import Choice
+from ddq.node.guard.copies import (
     SILENT_COPY_S,
     SILENT_S,
     blocking_copies,
@@ -27,9 +27,9 @@ from ddq.node.terms.copies import (
     is_copy_lost,
     waits_for_copy,
 )
-from ddq.node.terms.link import split_address
-from ddq.node.terms.membership import Group
-from ddq.node.terms.state import NodeState, user_of
+from ddq.node.guard.link import split_address
+from ddq.node.guard.membership import Group
+from ddq.node.guard.state import NodeState, user_of
 from ddq.store.connection import Command
 from ddq.store.sickness import Sickness
 from ddq.store.term import PRIORITY_MARK, is_majority

@@ -10,11 +10,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NoReturn
 
-from ddq.node.terms.disk_probe import DiskProbe
-from ddq.node.terms.link import CHANGE_TIMEOUT_S, Link, LinkError, as_pairs, checked
-from ddq.node.terms.poller import Poller
-from ddq.node.terms.state import term_of
-from ddq.node.terms.steps import SLOW_DISK_TIMEOUT_S
+from ddq.node.guard.disk_probe import DiskProbe
+from ddq.node.guard.link import CHANGE_TIMEOUT_S, Link, LinkError, as_pairs, checked
+from ddq.node.guard.poller import Poller
+from ddq.node.guard.state import term_of
+from ddq.node.guard.steps import SLOW_DISK_TIMEOUT_S
 from ddq.store.sickness import REPORT_PREFIX, REPORT_SETTING, Sickness
 from ddq.store.topology.info import info_fields
 

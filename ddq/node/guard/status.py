@@ -7,11 +7,11 @@ import contextlib
 from typing import TypeAlias
 
 from ddq.errors import Unavailable
-from ddq.node.terms.advice import confirms_writes, node_problems, store_problem
-from ddq.node.terms.link import LinkError, as_pairs, checked
-from ddq.node.terms.membership import Group
-from ddq.node.terms.observer import Observer, connected_guards
-from ddq.node.terms.state import NodeState
+from ddq.node.guard.advice import confirms_writes, node_problems, store_problem
+from ddq.node.guard.link import LinkError, as_pairs, checked
+from ddq.node.guard.membership import Group
+from ddq.node.guard.observer import Observer, connected_guards
+from ddq.node.guard.state import NodeState
 from ddq.store.sickness import SETTINGS, Sickness, blocked_nodes, diagnose, sickness_of
 from ddq.store.topology.info import info_fields
 

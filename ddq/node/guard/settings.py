@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from ddq.node.guard.access import GUARD_COMMANDS
+from ddq.node.guard.state import term_of
 from ddq.node.local.config import NAME, PREVIOUS_NAME, Directives
-from ddq.node.terms.access import GUARD_COMMANDS
-from ddq.node.terms.state import term_of
 
 # Scripts and replicas know these commands by their usual names only.
 _FIXED_NAMES = ("AUTH", "DEL", "EXEC", "INFO", "MULTI", "PSYNC", "SELECT", "SYNC")

@@ -10,10 +10,10 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from ddq.node.guard.link import QUERY_TIMEOUT_S, Link, LinkError, SocketLink, checked
+from ddq.node.guard.state import PREFIX
 from ddq.node.local.config import Directives, Login
 from ddq.node.local.tls import Identity, Tls
-from ddq.node.terms.link import QUERY_TIMEOUT_S, Link, LinkError, SocketLink, checked
-from ddq.node.terms.state import PREFIX
 from ddq.store.connection import Command
 from ddq.store.reply_errors import error_code
 from ddq.store.schema.keys import TERM, TOPICS, TOPICS_CONFIRMED

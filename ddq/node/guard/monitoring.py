@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from contextlib import closing
 
-from ddq.node.terms.access import Access
-from ddq.node.terms.link import LinkError, as_pairs, checked, split_address
+from ddq.node.guard.access import Access
+from ddq.node.guard.link import LinkError, as_pairs, checked, split_address
 
 _KEPT = ("down-after-milliseconds", "failover-timeout", "parallel-syncs")
 _SCRIPTS = ("notification-script", "client-reconfig-script")

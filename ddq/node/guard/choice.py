@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 
 from ddq.config import MS_PER_SECOND
-from ddq.node.terms.link import QUERY_TIMEOUT_S, Link, LinkError, as_pairs, checked, split_address
+from ddq.node.guard.link import QUERY_TIMEOUT_S, Link, LinkError, as_pairs, checked, split_address
 from ddq.store.topology.info import info_fields
 
 _DOWN = frozenset({"s_down", "disconnected"})

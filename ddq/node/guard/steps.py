@@ -6,8 +6,8 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Collection, Iterable
 
-from ddq.node.terms.link import CHANGE_TIMEOUT_S, LinkError
-from ddq.node.terms.state import NodeState
+from ddq.node.guard.link import CHANGE_TIMEOUT_S, LinkError
+from ddq.node.guard.state import NodeState
 from ddq.store.sickness import SLOW_S, Sickness
 
 SLOW_DISK_TIMEOUT_S = 30.0

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection
 from typing import Generic, TypeVar
 
-from ddq.node.terms.link import Link, LinkError
+from ddq.node.guard.link import Link, LinkError
 from ddq.store.topology.query_connection import RETRIES_MAX_COUNT
 
 T = TypeVar("T")
