@@ -1,7 +1,7 @@
 """Every limit, default and setting of ddq, units last.
 
 The tables in docs/reference/ (limits and settings) are generated from here. This
-module describes the settings; ddq/config_loader.py reads them from flags, environment and file. It
+module describes the settings; ddq/base/config_loader.py reads them from flags, environment and file. It
 stays free of other packages, because the client library imports it.
 """
 

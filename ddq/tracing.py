@@ -33,8 +33,8 @@ from collections.abc import (
 )
 from typing import TYPE_CHECKING, Any, Protocol
 
+from ddq.base.extras import install_command
 from ddq.config import StartupError
-from ddq.extras import install_command
 
 if TYPE_CHECKING:
     from grpc import StatusCode

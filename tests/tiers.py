@@ -14,7 +14,7 @@ from pathlib import Path, PurePosixPath
 
 import pytest
 
-from ddq.child import launched
+from ddq.base.child import launched
 
 
 def _read_list(name):

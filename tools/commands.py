@@ -8,10 +8,10 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from ddq.base.exit_codes import MEANINGS
 from ddq.cli.app import parser
 from ddq.cli.common.help import notes, synopsis
 from ddq.config import Settings, setting_names
-from ddq.exit_codes import MEANINGS
 from tools.markdown import code, sentence, table
 
 _SHARED_BY = 10

@@ -17,7 +17,7 @@ from chaos.clusters.process.launch import Child
 from chaos.eventually import eventually
 from chaos.history.application import End, Output, Ready, Request, Signalled, Start
 from chaos.log_notes import note_exit
-from ddq.child import launched
+from ddq.base.child import launched
 
 _STOP_TIMEOUT_S = 30.0
 _LINE_MAX_BYTES = 16 * 1024 * 1024

@@ -6,6 +6,7 @@ import asyncio
 
 from chaos.drills.stage import POLL_S, Drill, Stage, gauge_value, until
 from chaos.drills.wire import command, script
+from ddq.base.task_options import EXPIRE_AFTER
 from ddq.scheduler import Scheduler
 from ddq.server.workers.tracker import WorkerTracker
 from ddq.store.hints import DueHint, TopicHint
@@ -16,7 +17,6 @@ from ddq.store.schema.keys import WORKERS, ShardId
 from ddq.store.schema.options import pack_options
 from ddq.store.schema.types import CancelItem
 from ddq.task import NO_OVERRIDES, Durability, NewTask, Schedule, Topic, TopicSettings
-from ddq.task_options import EXPIRE_AFTER
 
 _TOPIC = "drill"
 _TASK = NewTask("task", b"", {}, Schedule(1), NO_OVERRIDES, bytes(16))

@@ -78,7 +78,7 @@ def read_setup(ddq: Path | None, store: Path | None, sentinel: Path | None) -> S
 
 
 def _read_ddq(path: Path, dropped: list[str]) -> dict[str, Any]:
-    from ddq.config_loader import load, load_file  # noqa: PLC0415 - pydantic is slow to load
+    from ddq.base.config_loader import load, load_file  # noqa: PLC0415 - pydantic is slow to load
 
     given, defaults = load_file(path), Settings()
     # Keep only numbers, booleans and the durability. Every other setting is an address, a path or

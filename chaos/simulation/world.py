@@ -48,7 +48,7 @@ CANCEL_ROUNDS_COUNT = 10
 
 
 class Entropy:
-    """Random bytes and numbers that are the same in each run; see ddq.entropy.Entropy."""
+    """Random bytes and numbers that are the same in each run; see ddq.base.entropy.Entropy."""
 
     def __init__(self, seed: str) -> None:
         self._random = random.Random(seed)
@@ -279,8 +279,8 @@ def simulated(engine: Engine, setup: Setup, seed: int) -> Iterator[World]:
         "ddq.server.workers.tracker.monotonic": loop.time,
         "os._exit": world.exit,
         "secrets.token_bytes": lambda count: world.entropy.token(count),  # noqa: PLW0108
-        "ddq.entropy.SystemEntropy.token": lambda _, count: world.entropy.token(count),
-        "ddq.entropy.SystemEntropy.random": lambda _: world.entropy.random(),
+        "ddq.base.entropy.SystemEntropy.token": lambda _, count: world.entropy.token(count),
+        "ddq.base.entropy.SystemEntropy.random": lambda _: world.entropy.random(),
         "ddq.node.guard.self_check.DiskProbe": lambda data: DiskProbe(world.host(data.name)),
         # redis-py reads its version from disk for each connection.
         "importlib.metadata.version": _version,

@@ -18,8 +18,8 @@ from pathlib import Path
 import grpc
 
 from ddq.access.files import Signature, signature
+from ddq.base.text import read_pem
 from ddq.config import Settings, StartupError
-from ddq.text import read_pem
 
 log = logging.getLogger(__name__)
 

@@ -22,7 +22,7 @@ from typing import Any
 
 from ddq.access.scopes import Scope, Scopes
 from ddq.access.tokens import Sealed
-from ddq.text import ACCESS_MAX_KIB, read_text
+from ddq.base.text import ACCESS_MAX_KIB, read_text
 
 VERSION = 1
 CERTIFICATE_NAMES = ("dns", "uri", "email", "ip", "cn", "subject")

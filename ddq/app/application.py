@@ -23,12 +23,12 @@ from ddq.app.retries import RetryOn, retry_rule
 from ddq.app.schedule import Cron, Interval
 from ddq.app.series import SUFFIX
 from ddq.app.transactions import Transactions, key_cancel
+from ddq.base.task_options import TaskOptions, check_option_names
 from ddq.client import Access, Client, Enqueued, ItemResult, KeyCancelled, RetryPolicy
 from ddq.client.codec.arguments import check_spans, wrong_type
 from ddq.deferred.requests import Request
 from ddq.outbox import Outbox
 from ddq.outbox.background import relaying
-from ddq.task_options import TaskOptions, check_option_names
 from ddq.worker import Handler, Job, Worker
 from ddq.worker.handlers import MixedHandler
 from ddq.worker.job import current_job as _job

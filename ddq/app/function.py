@@ -23,6 +23,7 @@ from ddq.app.results import ResultCodec
 from ddq.app.retries import RetryRule
 from ddq.app.transactions import Transactions, key_cancel
 from ddq.app.waiting import Wait
+from ddq.base.task_options import TaskOptions
 from ddq.client import Client, Enqueued, KeyCancelled, NewTask, OnConflict, RetryPolicy
 from ddq.client.codec.tasks import given_id, refused
 from ddq.config import LIMITS
@@ -32,7 +33,6 @@ from ddq.deferred.outcomes import is_other_content
 from ddq.deferred.requests import Kind, Request, kind_of
 from ddq.deferred.series import RequestSeries
 from ddq.errors import DdqError, TaskIdConflict
-from ddq.task_options import TaskOptions
 from ddq.worker.job import current_job
 
 P = ParamSpec("P")

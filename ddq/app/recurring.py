@@ -12,11 +12,11 @@ from typing import Any
 
 from ddq.app.retries import leased_at
 from ddq.app.schedule import Cron, Interval, latest, stamp
+from ddq.base.spawning import start_soon
+from ddq.base.task_options import TaskOptions
 from ddq.client import Client, NewTask, OnConflict, RetryPolicy
 from ddq.config import LIMITS
 from ddq.errors import DdqError, InvalidArgument, PermissionDenied, TaskNotFound, TopicNotFound
-from ddq.spawning import start_soon
-from ddq.task_options import TaskOptions
 from ddq.telemetry.logs import escaping_logger
 from ddq.worker import Handler, Job, Worker
 

@@ -8,7 +8,7 @@ The variable ``CELERY_LOADER=ddq.celery:Loader`` can replace the second setting.
 No Celery process loads gRPC, which does not survive a fork. A helper process owns the client.
 """
 
-from ddq.extras import install_command
+from ddq.base.extras import install_command
 
 try:
     from kombu.transport import TRANSPORT_ALIASES

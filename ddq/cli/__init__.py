@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from ddq.cli.command_line import CommandLine, is_ddq_program
-from ddq.first_process import exit_on_sigterm
+from ddq.cli.first_process import exit_on_sigterm
 
 # Before the slow imports, and only for the command: an application's signals are its own.
 if is_ddq_program():
@@ -23,9 +23,9 @@ if sys.argv[1:2] != ["work"]:
 
 import typer
 
+from ddq.base.exit_codes import ExitCode
 from ddq.cli.app import parser
 from ddq.cli.common.exits import CommandError, close_stdout, complain, flush_or_discard_stdout
-from ddq.exit_codes import ExitCode
 
 if TYPE_CHECKING:
     from ddq.processes.work.child import ParentLink

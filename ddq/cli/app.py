@@ -12,10 +12,10 @@ import typer
 from typer.main import get_command
 
 from ddq import __version__
+from ddq.base.exit_codes import MEANINGS
 from ddq.cli.command_line import is_ddq_program
 from ddq.cli.commands import COMMANDS, register, register_summary
 from ddq.cli.common.help import HelpGroup
-from ddq.exit_codes import MEANINGS
 
 _EXITS = "Exit status:\n\n" + "\n".join(f"- {code.value} {text}" for code, text in MEANINGS.items())
 

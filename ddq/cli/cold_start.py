@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from ddq.base.exit_codes import ExitCode
 from ddq.cli.common import output
 from ddq.cli.common.exits import CommandError, UsageError, guarded, sure
 from ddq.cli.common.settings_flags import configured
@@ -27,7 +28,6 @@ from ddq.cli.node import (
 )
 from ddq.cli.node_access import NodeConfigOption, reach, sentinels_of
 from ddq.cli.terms import observe, requesting, show
-from ddq.exit_codes import ExitCode
 
 if TYPE_CHECKING:
     from ddq.node.first_start.survey import Survey

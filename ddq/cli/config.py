@@ -33,7 +33,7 @@ def check(configuration: Configuration, store: Store = None) -> None:
     exits with status 2 if there is any.
     """
     from ddq.access import AccessControl, CertificateFiles, check_exposure  # noqa: PLC0415 - loads gRPC
-    from ddq.config_loader import misspelled_variables  # noqa: PLC0415 - loads pydantic
+    from ddq.base.config_loader import misspelled_variables  # noqa: PLC0415 - loads pydantic
     from ddq.store.runtime.lifecycle import check_options  # noqa: PLC0415 - loads the store
 
     settings = configuration.settings

@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from ddq import __version__
+from ddq.base.extras import install_command
 from ddq.cli.common.access import with_access
 from ddq.cli.common.exits import CommandError
 from ddq.cli.common.options import Address, parse_address
@@ -16,7 +17,6 @@ from ddq.cli.common.settings_flags import configured
 from ddq.cli.running import Format, Level, LogFormat, LogLevel, run_until_stopped
 from ddq.client import Access
 from ddq.config import DEFAULT_ADDRESS, DEFAULT_CONSOLE
-from ddq.extras import install_command
 
 _PACKAGES = ("jinja2", "starlette", "uvicorn")
 

@@ -6,10 +6,10 @@ import asyncio
 
 import typer
 
+from ddq.base.exit_codes import ExitCode
 from ddq.cli.common.exits import CommandError, guarded, reject_on_windows
 from ddq.cli.common.signals import stopping
 from ddq.config import StartupError
-from ddq.exit_codes import ExitCode
 
 
 def demo() -> None:

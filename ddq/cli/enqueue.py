@@ -14,6 +14,7 @@ from typing import Annotated
 
 import typer
 
+from ddq.base.task_options import EXPIRE_AFTER, KEY, KEY_LIMIT
 from ddq.cli.batches import Batches
 from ddq.cli.common.access import with_access
 from ddq.cli.common.connect import connected
@@ -39,7 +40,6 @@ from ddq.cli.sources import Source, from_file, from_folder, from_lines
 from ddq.client import Access, Client, NewTask, OnConflict, RetryPolicy
 from ddq.config import DEFAULT_ADDRESS
 from ddq.errors import DdqError, OutcomeUnknown
-from ddq.task_options import EXPIRE_AFTER, KEY, KEY_LIMIT
 
 _REPLACING = "Replacing a task"
 

@@ -6,13 +6,13 @@ from typing import Any
 
 import typer
 
+from ddq.base.exit_codes import ExitCode
 from ddq.cli.common.exits import complain, exit_code
 from ddq.cli.common.output import emit, plain, say, tasks_text, when
 from ddq.cli.sources import Source
 from ddq.client import Enqueued, ItemResult, NewTask, TaskState
 from ddq.config import LIMITS
 from ddq.errors import DdqError, OptionIgnored, TaskIdConflict
-from ddq.exit_codes import ExitCode
 
 _PENDING = {TaskState.SCHEDULED, TaskState.READY, TaskState.LEASED}
 _ENDED = {TaskState.CANCELLED.name, TaskState.PURGED.name, TaskState.DEAD.name}

@@ -13,11 +13,11 @@ from typing import Any
 import typer
 
 from ddq.access import check_exposure, metrics_protection
+from ddq.base.exit_codes import ExitCode
 from ddq.cli.common.exits import CommandError, UsageError
 from ddq.cli.common.signals import on_hangup
 from ddq.cli.running import LogFormat, LogLevel, log_version, run_until_stopped
 from ddq.config import MS_PER_SECOND, Settings
-from ddq.exit_codes import ExitCode
 from ddq.processes import ChildFailedError, ChildKilledError, Supervised, reserved_port
 from ddq.processes.monitoring import MonitoredSupervisor
 from ddq.store.runtime.lifecycle import check_options

@@ -10,11 +10,11 @@ from typing import Annotated
 
 import typer
 
+from ddq.base.exit_codes import ExitCode
+from ddq.base.text import read_pem
 from ddq.cli.common.exits import CommandError, UsageError, reject_on_windows
 from ddq.cli.running import Format, LogFormat
-from ddq.exit_codes import ExitCode
 from ddq.telemetry import logs
-from ddq.text import read_pem
 
 _PORT_MAX = 65_535
 _PANEL = "Connection to the Sentinels"

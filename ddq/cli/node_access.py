@@ -35,12 +35,12 @@ def reach(
 ) -> tuple[Gates, Observer]:
     """Return the means to query the nodes whose ports are closed, and all others."""
     # Late, so that other commands do not load them.
+    from ddq.base.text import read_text  # noqa: PLC0415
     from ddq.node.guard.access import Access  # noqa: PLC0415
     from ddq.node.guard.observer import Observer  # noqa: PLC0415
     from ddq.node.local.config import Directives  # noqa: PLC0415
     from ddq.node.local.tls import Tls  # noqa: PLC0415
     from ddq.node.peers import Gates  # noqa: PLC0415
-    from ddq.text import read_text  # noqa: PLC0415
 
     directives, tls = Directives("", password), None
     try:

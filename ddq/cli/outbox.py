@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
+from ddq.base.durations import span_text
+from ddq.base.exit_codes import ExitCode
 from ddq.cli.common.exits import CommandError, UsageError, complain, sure
 from ddq.cli.common.options import Json, Yes
 from ddq.cli.common.output import emit, payload_fields, plain, say, table
 from ddq.cli.work.load_app import import_app
-from ddq.durations import span_text
-from ddq.exit_codes import ExitCode
 
 if TYPE_CHECKING:
     from ddq.outbox import OutboxTable

@@ -12,12 +12,12 @@ from typing import Annotated
 import typer
 
 from ddq import __version__
+from ddq.base.exit_codes import ExitCode
 from ddq.cli.common.exits import CommandError, guarded
 from ddq.cli.common.options import parse_address
 from ddq.cli.common.signals import stopping
 from ddq.config import PROCESSES_MAX_COUNT, Settings, StartupError
 from ddq.errors import DdqError
-from ddq.exit_codes import ExitCode
 from ddq.telemetry import logs
 
 log = logging.getLogger(__name__)

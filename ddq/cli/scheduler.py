@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ddq import __version__
+from ddq.base.exit_codes import ExitCode
 from ddq.cli.common.exits import reject_on_windows
 from ddq.cli.common.output import say
 from ddq.cli.common.settings_flags import configured
@@ -19,7 +20,6 @@ from ddq.cli.running import (
     run_until_stopped,
 )
 from ddq.config import Settings
-from ddq.exit_codes import ExitCode
 
 
 @configured

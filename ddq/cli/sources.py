@@ -17,9 +17,9 @@ from itertools import chain
 from pathlib import Path
 from threading import Event
 
+from ddq.base.text import check_text, decoder
 from ddq.cli.common.exits import UsageError
 from ddq.config import LIMITS
-from ddq.text import check_text, decoder
 
 STDIN = Path("-")
 _LINE_MAX_MIB = 16

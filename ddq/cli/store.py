@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import typer
 
+from ddq.base.exit_codes import ExitCode
 from ddq.cli.common.exits import CommandError, exit_code, guarded, sure
 from ddq.cli.common.options import Json, Yes
 from ddq.cli.common.output import emit, say, table
@@ -18,7 +19,6 @@ from ddq.cli.store_backup import backup, clear_restore, restore
 from ddq.cli.store_check import check
 from ddq.cli.store_connect import Topics, find_topics, opened_store
 from ddq.config import Settings
-from ddq.exit_codes import ExitCode
 
 if TYPE_CHECKING:
     from ddq.store.pipeline.runner import Call

@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from ddq.base.exit_codes import ExitCode
+from ddq.base.paths import expand_path
 from ddq.cli.common.exits import CommandError, UsageError, complain, guarded, sure
 from ddq.cli.common.interrupt import interruptible
 from ddq.cli.common.options import Json, Yes
@@ -19,8 +21,6 @@ from ddq.cli.running import StoreLocation
 from ddq.cli.store_connect import Topics, find_topics, opened_store
 from ddq.config import LIMITS, Settings
 from ddq.errors import NotEnoughReplicas
-from ddq.exit_codes import ExitCode
-from ddq.paths import expand_path
 
 if TYPE_CHECKING:
     from ddq.ops.backup.save import Report

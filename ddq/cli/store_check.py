@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import typer
 
+from ddq.base.exit_codes import ExitCode
 from ddq.cli.common.exits import guarded
 from ddq.cli.common.options import Json
 from ddq.cli.common.output import emit, say
@@ -11,7 +12,6 @@ from ddq.cli.common.settings_flags import configured
 from ddq.cli.running import StoreLocation
 from ddq.cli.store_connect import opened_store
 from ddq.config import MS_PER_SECOND, Settings
-from ddq.exit_codes import ExitCode
 
 
 @configured

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from ddq.base.exit_codes import ExitCode
 from ddq.cli.common.exits import CommandError, complain, reject_on_windows
 from ddq.config import Settings, StartupError
 from ddq.errors import StoreUnreachable
-from ddq.exit_codes import ExitCode
 
 if TYPE_CHECKING:
     from ddq.store.runtime.open import Store

@@ -10,6 +10,8 @@ from typing import Annotated
 
 import typer
 
+from ddq.base.exit_codes import ExitCode
+from ddq.base.task_options import OPTION_NAMES
 from ddq.cli.common.connect import Connect, Result, on_server
 from ddq.cli.common.durations import attempts_text
 from ddq.cli.common.exits import CommandError, UsageError, complain, exit_code
@@ -34,10 +36,8 @@ from ddq.client.api.results import ONLY_READ_S
 from ddq.client.results import Polling, drop_text, result_of
 from ddq.client.rpc.outcome import after_steps
 from ddq.errors import NoResult
-from ddq.exit_codes import ExitCode
 from ddq.ops.diagnosis.cancels import cancel_ids, cancel_key
 from ddq.ops.diagnosis.summaries import summarize
-from ddq.task_options import OPTION_NAMES
 
 Topic = Annotated[str, typer.Argument(help="Name of the topic.", show_default=False)]
 Id = Annotated[str, typer.Argument(metavar="ID", help="Id of the task.", show_default=False)]

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from ddq.base.exit_codes import ExitCode
 from ddq.cli.common import output
 from ddq.cli.common.exits import CommandError, UsageError, guarded
 from ddq.cli.common.settings_flags import configured
@@ -25,7 +26,6 @@ from ddq.cli.node import (
     parse_peers,
 )
 from ddq.cli.node_access import NodeConfigOption, reach, sentinels_of
-from ddq.exit_codes import ExitCode
 
 if TYPE_CHECKING:
     from ddq.node.guard.membership import Group

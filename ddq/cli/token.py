@@ -12,11 +12,11 @@ from typing import Annotated
 
 import typer
 
+from ddq.base.exit_codes import ExitCode
 from ddq.cli.common.exits import CommandError, UsageError, complain, guarded
 from ddq.cli.common.options import Json, span_option
 from ddq.cli.common.output import emit, say, table
 from ddq.cli.common.settings_flags import configured
-from ddq.exit_codes import ExitCode
 
 app = typer.Typer(help="Create, list and revoke access tokens.", no_args_is_help=False)
 

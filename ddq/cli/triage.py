@@ -13,12 +13,12 @@ from typing import Annotated
 import typer
 from rich.cells import cell_len
 
+from ddq.base.durations import span_text
 from ddq.cli.common.exits import UsageError, complain
 from ddq.cli.common.output import emit, plain, say, tasks_text
 from ddq.cli.common.progress import INTERVAL_S, status_line
 from ddq.client import Client, Task
 from ddq.client.rpc.outcome import after_steps
-from ddq.durations import span_text
 from ddq.ops.diagnosis.causes import NONE, Selection, copyable, error_group
 from ddq.ops.diagnosis.triage import SCAN_DEFAULT_COUNT, Changes, Scan, groups
 

@@ -8,12 +8,12 @@ from typing import Annotated
 
 import typer
 
+from ddq.base.durations import span_text
 from ddq.cli.common.connect import Connect, on_server
 from ddq.cli.common.exits import CommandError, complain, exit_code
 from ddq.cli.common.options import Json
 from ddq.cli.common.output import emit, plain, say, table
 from ddq.client import Client, WorkerInfo, WorkerList
-from ddq.durations import span_text
 from ddq.errors import DdqError, TopicNotFound, Unimplemented
 from ddq.ops.diagnosis.diagnosis import diagnose_failure, read_workers
 

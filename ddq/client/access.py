@@ -18,9 +18,9 @@ from typing import TypeAlias
 
 import grpc
 
+from ddq.base.paths import expand_path
+from ddq.base.text import SECRET_MAX_KIB, read_pem, read_text
 from ddq.client.proxy import is_loopback
-from ddq.paths import expand_path
-from ddq.text import SECRET_MAX_KIB, read_pem, read_text
 
 Metadata: TypeAlias = tuple[tuple[str, str], ...]
 """As gRPC takes it."""

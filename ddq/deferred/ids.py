@@ -5,7 +5,7 @@ The tasks of a batch share a due time, and the store orders such tasks by id.
 
 import itertools
 
-from ddq.entropy import SystemClock, SystemEntropy, uuid7_of
+from ddq.base.entropy import SystemClock, SystemEntropy, uuid7_of
 
 _COUNT_MASK = 0xFFF
 _clock, _entropy = SystemClock(), SystemEntropy()

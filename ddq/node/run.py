@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import NoReturn
 
+from ddq.base.text import read_text
 from ddq.errors import DdqError
 from ddq.node.first_start.startup import FirstStart
 from ddq.node.first_start.survey import named_master
@@ -40,7 +41,6 @@ from ddq.node.local.tls import Tls
 from ddq.node.peers import Gates
 from ddq.node.verify import refuse_open_port
 from ddq.store.runtime.append_only import AllZerosError
-from ddq.text import read_text
 
 _NO_TLS = re.compile(rb"Bad directive|Missing implement")
 

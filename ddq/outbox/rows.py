@@ -8,11 +8,11 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 
 from ddq import tracing
+from ddq.base.task_options import OPTIONS
+from ddq.base.task_options import Kind as OptionKind
 from ddq.client import NewTask, OnConflict
 from ddq.client.codec.tasks import put_task, retry_policy, span
 from ddq.deferred.requests import KEY_CANCELS, Kind, Request
-from ddq.task_options import OPTIONS
-from ddq.task_options import Kind as OptionKind
 from ddq.v1 import delay_queue_service_pb2 as pb
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)

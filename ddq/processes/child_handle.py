@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from ddq.child import launched, send_signal
+from ddq.base.child import launched, send_signal
 
 log = logging.getLogger(__name__)
 

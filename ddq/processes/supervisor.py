@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from ddq.child import reap_orphans
+from ddq.base.child import reap_orphans
 from ddq.processes.child_handle import Child
 
 log = logging.getLogger(__name__)

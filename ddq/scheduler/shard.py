@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from ddq.batching import Pace
+from ddq.base.batching import Pace
 from ddq.scheduler.queue import Turn
 from ddq.store.scheduler_api import Leadership, NextWakeUp, StoreOffset
 from ddq.store.schema.keys import ShardId

@@ -15,11 +15,11 @@ from typing import Any, TypeVar
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 
+from ddq.base.durations import exact_span_text, moment_text
+from ddq.base.task_options import KEY, KEY_LIMIT, OPTIONS, Kind, Option
 from ddq.config import LIMITS, UNLIMITED_ATTEMPTS
-from ddq.durations import exact_span_text, moment_text
 from ddq.errors import FieldViolation, InvalidArgument, PayloadTooLarge
 from ddq.task import NO_OVERRIDES, Durability, RetryOverrides, RetryPolicy, Schedule, TopicSettings
-from ddq.task_options import KEY, KEY_LIMIT, OPTIONS, Kind, Option
 from ddq.v1 import delay_queue_service_pb2 as queue_pb2
 from ddq.v1 import task_pb2, topic_pb2
 

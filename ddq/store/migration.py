@@ -14,9 +14,9 @@ import logging
 from contextvars import Context
 from dataclasses import dataclass, field
 
+from ddq.base.spawning import start_soon
 from ddq.config import MS_PER_SECOND, Settings
 from ddq.errors import MIGRATING, DdqError, StoreMalformed, StoreUnreachable
-from ddq.spawning import start_soon
 from ddq.store.pipeline.runner import Call, ScriptRunner
 from ddq.store.schema.keys import ShardId
 from ddq.store.schema.records import FORMAT, pack_topic_policy

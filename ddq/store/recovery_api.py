@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from ddq.entropy import Clock
+from ddq.base.entropy import Clock
 from ddq.store.pipeline.runner import Call, ScriptRunner
 from ddq.store.registry.topics import TopicRegistry
 from ddq.store.schema.keys import ShardId

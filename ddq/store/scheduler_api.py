@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any
 
+from ddq.base.entropy import Entropy
 from ddq.config import MS_PER_SECOND, Settings
-from ddq.entropy import Entropy
 from ddq.store.pipeline.runner import Call, ScriptRunner, text
 from ddq.store.schema.keys import ShardId
 from ddq.store.schema.records import printable

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from typing import Any, TextIO
 
 from ddq import tracing
-from ddq.visible import replace_hidden
+from ddq.base.visible import replace_hidden
 
 MASK = "********"
 _SECRETS = (

@@ -10,7 +10,7 @@ import tempfile
 from collections.abc import Iterator
 
 from ddq.app.connection import Connection
-from ddq.child import launched
+from ddq.base.child import launched
 from ddq.client import Access
 from ddq.client.access import VARIABLES
 from ddq.outbox import Outbox

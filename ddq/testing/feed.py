@@ -13,9 +13,9 @@ from collections.abc import Callable, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, cast
 
+from ddq.base.spawning import start_soon
 from ddq.client import Client, Lease, TaskState
 from ddq.errors import NotFound
-from ddq.spawning import start_soon
 from ddq.testing.calls import shown_lease
 from ddq.testing.clocks import Now
 from ddq.testing.timetable import LONG, WAITING, Times, Timetable, stored_task

@@ -5,9 +5,9 @@ from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Unpack
 
+from ddq.base.task_options import TaskOptions
 from ddq.client import Lease, Receipt, RetryPolicy, Task, TaskState
 from ddq.config import DEFAULTS
-from ddq.task_options import TaskOptions
 from ddq.worker import Job
 
 

@@ -18,13 +18,13 @@ from ddq.app.arguments.payload import read_envelope
 from ddq.app.commit import _fail
 from ddq.app.dispatch import name_in
 from ddq.app.group import _by_topic
+from ddq.base.spawning import start_soon
 from ddq.client import Client, ResultStatus, SyncClient, Task, TaskState
 from ddq.client.results import drop_text
 from ddq.config import DEFAULTS, LIMITS
 from ddq.deferred.requests import Request
 from ddq.errors import NotFound, TopicNotFound
 from ddq.outbox import OutboxRow
-from ddq.spawning import start_soon
 from ddq.testing.feed import Feed
 from ddq.testing.loop import CallerThread, django_queries_in
 from ddq.testing.outbox import OutboxRows

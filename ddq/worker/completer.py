@@ -10,12 +10,12 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from datetime import timedelta
 
-from ddq.batching import Batcher, BatchPolicy, Entry, Pace
+from ddq.base.batching import Batcher, BatchPolicy, Entry, Pace
+from ddq.base.durations import span_text
 from ddq.client import Acked, Client, ItemResult, Lease, NewTask, TaskState
 from ddq.client.rpc.batch import IN_FLIGHT_MAX_COUNT
 from ddq.client.rpc.call import DEFAULT_TIMEOUT_S
 from ddq.config import LIMITS
-from ddq.durations import span_text
 from ddq.errors import (
     DdqError,
     InvalidArgument,

@@ -10,12 +10,12 @@ from datetime import timedelta
 from itertools import chain, groupby
 from operator import attrgetter
 
+from ddq.base.spawning import start_soon
 from ddq.client import Client, Lease, LeaseStream
 from ddq.client.rpc.status import is_route_lost
 from ddq.client.stream.lease_stream import NON_RETRYABLE
 from ddq.config import LIMITS, MS_PER_SECOND
 from ddq.errors import DdqError, TopicNotFound
-from ddq.spawning import start_soon
 from ddq.worker.bridge import BLOCKED_MAX_S, LoopMonitor, Mailbox, Outbox, Reports
 from ddq.worker.completer import STOP_TIMEOUT_S
 from ddq.worker.execution import NOT_STARTED

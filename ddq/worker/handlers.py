@@ -15,9 +15,9 @@ from datetime import timedelta
 from typing import Any, TypeAlias
 
 from ddq import tracing
+from ddq.base.spawning import start_soon
 from ddq.client.codec.arguments import wrong_type
 from ddq.client.rpc.batch import urgent_until_s
-from ddq.spawning import start_soon
 from ddq.worker.bridge import Mailbox, Outbox, call_in
 from ddq.worker.execution import (
     CANCELLED,

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from typing import ParamSpec, TypeVar
 
-from ddq.spawning import start_soon
+from ddq.base.spawning import start_soon
 from ddq.worker import integrations
 from ddq.worker.job import Job
 from ddq.worker.threads import DaemonThreads

@@ -8,7 +8,7 @@ import math
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from ddq.spawning import start_soon
+from ddq.base.spawning import start_soon
 
 
 class Wakeup(asyncio.Event):

@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterable
 from datetime import timedelta
 
 from ddq import __version__
+from ddq.base.spawning import start_soon
 from ddq.client import Client
 from ddq.errors import TransportError
-from ddq.spawning import start_soon
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.worker.execution import Execution
 from ddq.worker.options import WorkerOptions

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from ddq.stop_signals import StopSignals
+from ddq.base.stop_signals import StopSignals
 from ddq.worker.job import current_job
 
 log = logging.getLogger("ddq.worker")

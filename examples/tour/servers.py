@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, closing
 from pathlib import Path
 from tempfile import TemporaryDirectory, gettempdir
 
-from ddq.child import launched, send_signal
+from ddq.base.child import launched, send_signal
 from ddq.config import Settings
 from ddq.node.guard.link import Link, SocketLink, checked
 from ddq.node.guard.state import NodeState, read_state

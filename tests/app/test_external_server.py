@@ -15,9 +15,9 @@ import pytest
 import time_machine
 
 from ddq.app import App
+from ddq.base.config_loader import misspelled_variables
 from ddq.cli import main
 from ddq.client import NewTask, OnConflict, SyncClient
-from ddq.config_loader import misspelled_variables
 from ddq.errors import Overloaded, TaskIdConflict
 from ddq.testing import external, temporary_queue
 from ddq.testing.embedded import running_server

@@ -8,8 +8,8 @@ import sys
 import pytest
 
 from ddq.app import App
+from ddq.base.spawning import start_soon
 from ddq.client import Client
-from ddq.spawning import start_soon
 from ddq.worker import Worker
 
 

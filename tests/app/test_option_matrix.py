@@ -10,10 +10,10 @@ import pytest
 from ddq.app import App, AppGroup, TaskFunction
 from ddq.app.connection import Connection
 from ddq.app.function import Options
+from ddq.base.task_options import OPTION_NAMES
 from ddq.client import Client, OnConflict, RetryPolicy
 from ddq.outbox import Outbox
 from ddq.outbox.rows import columns_of
-from ddq.task_options import OPTION_NAMES
 from tools.repo import ROOT
 
 HOUR = timedelta(hours=1)

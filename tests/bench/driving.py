@@ -12,7 +12,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from ddq.child import launched
+from ddq.base.child import launched
 from tests.bench import processes
 from tests.bench.peers.driver import Job
 from tests.bench.processes import BenchError

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import redis.asyncio
 
-from ddq.child import launched
+from ddq.base.child import launched
 from ddq.store.runtime.binary import find_server
 
 START_TIMEOUT_S = 20.0

@@ -20,7 +20,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from ddq.child import launched
+from ddq.base.child import launched
 from tests.bench import processes, runner
 from tests.bench.peers.driver import parse
 from tests.bench.systems import Driver

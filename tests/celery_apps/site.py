@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 
 from chaos.clusters.postgres import find_pg_ctl, running_postgres
-from ddq.child import launched
+from ddq.base.child import launched
 from ddq.client import SyncClient
 from ddq.store.runtime.binary import find_server
 from ddq.testing.embedded import running_server

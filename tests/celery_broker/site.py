@@ -11,7 +11,7 @@ from pathlib import Path
 
 from celery import Celery
 
-from ddq.child import launched
+from ddq.base.child import launched
 from ddq.errors import TopicNotFound
 from tools.repo import ROOT
 

@@ -13,7 +13,7 @@ import tempfile
 from importlib import metadata
 from pathlib import Path
 
-from ddq.child import launched
+from ddq.base.child import launched
 from ddq.testing.embedded import running_server
 from tests.bench import processes
 from tools.repo import ROOT

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
+from ddq.base.exit_codes import ExitCode
 from ddq.cli.app import parser
 from ddq.config import ProcessSettings, Settings, setting_specs, variable
-from ddq.exit_codes import ExitCode
 from tests.cli.conftest import Cli
 from tests.cli.test_usage import PROCESSES, options  # noqa: F401 - a fixture
 

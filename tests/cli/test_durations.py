@@ -9,9 +9,9 @@ from datetime import UTC, datetime, timedelta
 import pytest
 import typer
 
+from ddq.base.durations import exact_span_text, moment_text, span_text
 from ddq.cli.common.durations import parse_span, parse_time
 from ddq.cli.common.output import when
-from ddq.durations import exact_span_text, moment_text, span_text
 
 
 @pytest.mark.parametrize(

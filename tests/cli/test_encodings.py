@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from ddq.access.entries import AccessFileError, read_entries
+from ddq.base.config_loader import load, load_file
 from ddq.client import Access, Client, SyncClient
-from ddq.config_loader import load, load_file
 from tests.access.test_tls import server_settings
 from tests.support.access import AccessFile
 from tests.support.certificates import authority

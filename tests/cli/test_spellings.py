@@ -10,12 +10,12 @@ import pytest
 import typer
 from typer.core import TyperCommand
 
-from ddq import paths
+from ddq.base import paths
+from ddq.base.config_loader import load, load_file
+from ddq.base.sizes import parse_size
 from ddq.cli.app import parser
 from ddq.client import Access
 from ddq.config import ConfigurationError, Kind, setting_specs, variable
-from ddq.config_loader import load, load_file
-from ddq.sizes import parse_size
 from ddq.store.topology import parse_store_url
 from tests.cli.conftest import serving
 

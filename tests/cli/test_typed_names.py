@@ -4,11 +4,11 @@ from datetime import timedelta
 
 import pytest
 
+from ddq.base.config_loader import load
+from ddq.base.durations import parse_duration
 from ddq.cli.app import parser
 from ddq.cli.topic_settings import reset_paths
 from ddq.config import ConfigurationError, setting_specs
-from ddq.config_loader import load
-from ddq.durations import parse_duration
 from ddq.v1 import task_pb2, topic_pb2
 from tests.cli.test_spellings import options, parsed, shown
 

@@ -19,10 +19,10 @@ import ddq.cli
 import ddq.scheduler.process
 import ddq.server
 from ddq import __version__, errors
+from ddq.base.exit_codes import MEANINGS, ExitCode
 from ddq.cli import main
 from ddq.cli.common.exits import exit_code, one_line
 from ddq.config import Settings
-from ddq.exit_codes import MEANINGS, ExitCode
 from ddq.scheduler.process import SchedulerInfo, SchedulerOptions
 from ddq.server import ServerInfo, ServerOptions
 from tests.cli.conftest import PROGRAM, TIMEOUT_S, Cli, spawn

@@ -12,8 +12,8 @@ import grpc
 import pytest
 
 from ddq import errors
+from ddq.base.spawning import start_soon
 from ddq.client import Client, SyncClient
-from ddq.spawning import start_soon
 from ddq.v1 import delay_queue_service_pb2 as pb
 from tests.client.fake import serving
 

@@ -13,7 +13,8 @@ from unittest import mock
 import pytest
 from google.rpc import status_pb2
 
-from ddq import batching, errors
+from ddq import errors
+from ddq.base import batching
 from ddq.client import Client, LeaseRef, SyncClient
 from ddq.client.rpc import batch, methods
 from ddq.client.rpc.batch import (

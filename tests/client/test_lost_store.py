@@ -13,11 +13,11 @@ from grpc_status import rpc_status
 
 from chaos.eventually import eventually
 from ddq import errors
+from ddq.base.entropy import SystemEntropy
 from ddq.client import Access, Client, NewTask
 from ddq.client.rpc import channel, connection
 from ddq.client.rpc.channel import Server, Servers
 from ddq.client.rpc.outcome import Backoff
-from ddq.entropy import SystemEntropy
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import delay_queue_service_pb2_grpc as queue_grpc
 from tests.client.fake import FakeServer, FakeTiming, refusal

@@ -8,7 +8,7 @@ import time
 import pytest
 
 from ddq.app.connection import Connection
-from ddq.batching import Pace
+from ddq.base.batching import Pace
 from ddq.client import Access, Client, SyncClient
 from ddq.client.rpc.batch import (
     ENQUEUE_INTERVAL_S,

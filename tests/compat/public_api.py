@@ -13,9 +13,9 @@ from pathlib import Path
 
 import ddq.v1
 from ddq import tracing
+from ddq.base.exit_codes import ExitCode
 from ddq.cli.app import parser
 from ddq.config import ProcessSettings, Settings, variable
-from ddq.exit_codes import ExitCode
 from ddq.telemetry.metrics import Metrics, ParentMetrics, specs
 from tools.python_api import PACKAGES, members_of, signature_of
 

@@ -16,7 +16,7 @@ import msgspec
 from chaos.application.run import START_TIMEOUT_S
 from chaos.clusters import ClusterError
 from chaos.systems.drivers import install
-from ddq.child import launched
+from ddq.base.child import launched
 from ddq.client.access import VARIABLES
 from tests.conformance.server import Server
 

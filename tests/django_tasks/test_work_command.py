@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from chaos.clusters.postgres import running_postgres
-from ddq.exit_codes import ExitCode
+from ddq.base.exit_codes import ExitCode
 
 WORK = ["-P", "-c", "import sys; from ddq.cli import main; sys.exit(main())", "work"]
 SHELL = ["-m", "django", "shell", "-v0", "-c"]

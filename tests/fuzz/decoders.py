@@ -15,9 +15,9 @@ from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
 from google.rpc import status_pb2
 
+from ddq.base.entropy import SystemClock, SystemEntropy
 from ddq.client.rpc.status import failure_of_status
 from ddq.config import Settings
-from ddq.entropy import SystemClock, SystemEntropy
 from ddq.errors import DdqError
 from ddq.server.services import encode
 from ddq.server.services.admin import AdminService

@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from ddq.exit_codes import ExitCode
+from ddq.base.exit_codes import ExitCode
 from tests.cli.conftest import serving
 from tests.install.conftest import CLAIMED, UV, install, run
 from tools.repo import ROOT

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from chaos.clusters.process.launch import launch
+from ddq.base.text import PEM_MAX_KIB
 from ddq.cli.node import parse_peers, parse_sentinels
 from ddq.cli.node_access import reach
 from ddq.node import peers
@@ -22,7 +23,6 @@ from ddq.node.local.tls import Tls
 from ddq.node.peers import Gates
 from ddq.node.position import State
 from ddq.store.runtime.binary import wheel_server
-from ddq.text import PEM_MAX_KIB
 from tests.node.test_process import tls_lines, until_it_says
 from tests.support.certificates import authority, other_authority
 from tests.topology.test_real_tls import free_port

@@ -12,7 +12,7 @@ from tools.repo import ROOT
 SAMPLE = """
 import subprocess, sys
 import pytest
-from ddq.child import launched
+from ddq.base.child import launched
 
 PYTHON = [sys.executable, "-c", ""]
 

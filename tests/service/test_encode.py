@@ -11,12 +11,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from ddq.base.task_options import EXPIRE_AFTER, KEY, KEY_LIMIT
 from ddq.errors import InvalidArgument
 from ddq.server.services import encode
 from ddq.store.schema.options import pack_options
 from ddq.store.schema.types import Changed, Cursor, Leased
 from ddq.task import Durability, Outcome, Receipt, RetryPolicy, Task, TaskState
-from ddq.task_options import EXPIRE_AFTER, KEY, KEY_LIMIT
 from ddq.v1 import delay_queue_service_pb2 as pb
 
 SCORES = st.just("") | st.integers(0, 2**53).map(lambda ms: repr(float(ms)))

@@ -19,10 +19,10 @@ from google.protobuf.timestamp_pb2 import Timestamp
 
 import ddq
 from ddq.access import AccessControl, Caller, rule_of
+from ddq.base.entropy import SystemClock, SystemEntropy
 from ddq.client import Client, NewTask
 from ddq.client.codec import tasks as convert
 from ddq.client.codec.leases import leases_of_reply
-from ddq.entropy import SystemClock, SystemEntropy
 from ddq.server.services import encode
 from ddq.server.services.decode import TaskReader
 from ddq.server.services.encode import leased_tasks

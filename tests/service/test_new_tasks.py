@@ -13,8 +13,8 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from ddq.base.entropy import SystemEntropy
 from ddq.config import LIMITS
-from ddq.entropy import SystemEntropy
 from ddq.errors import InvalidArgument
 from ddq.server.services.decode import TaskReader
 from ddq.store.schema.records import pack_headers

@@ -8,8 +8,8 @@ from typing import Any, cast
 import grpc.aio
 import pytest
 
+from ddq.base.durations import moment_text
 from ddq.config import Settings
-from ddq.durations import moment_text
 from ddq.errors import InvalidArgument, Overloaded
 from ddq.server.overload.shedding import rejecting_handler
 from ddq.server.status import abort, abort_with

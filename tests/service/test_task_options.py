@@ -10,10 +10,10 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from chaos.eventually import eventually
+from ddq.base.task_options import OPTION_NAMES, TaskOptions
 from ddq.client import Client, NewTask, RetryPolicy, TaskEvents, TaskState, TopicSettings
 from ddq.config import Settings
 from ddq.errors import InvalidArgument, TaskIdConflict, TaskNotDead
-from ddq.task_options import OPTION_NAMES, TaskOptions
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2
 from tests.support.digests import task_digest

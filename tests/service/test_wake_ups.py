@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from ddq.base.entropy import SystemClock
 from ddq.config import Settings
-from ddq.entropy import SystemClock
 from ddq.errors import DdqError, LeaseLost, StoreUnreachable, WriteOutcomeUnknown
 from ddq.server.transport.handler import CallFactory
 from ddq.store.schema.keys import ShardId

@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 
 import redis
 
+from ddq.base.task_options import EXPIRE_AFTER, KEY, KEY_LIMIT
 from ddq.config import Settings
 from ddq.errors import DdqError
 from ddq.store.pipeline.runner import Call, rows
@@ -38,7 +39,6 @@ from ddq.task import (
     Topic,
     TopicSettings,
 )
-from ddq.task_options import EXPIRE_AFTER, KEY, KEY_LIMIT
 from models import operations as ops
 from tests.stateful.dump import HEADERS, HEADERS_MARK
 from tests.support.store import scripts_with

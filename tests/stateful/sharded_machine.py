@@ -15,13 +15,13 @@ from unittest import mock
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
+from ddq.base.task_options import KEY, KEY_LIMIT
 from ddq.errors import DdqError, InvalidArgument, StoreUnreachable, WriteOutcomeUnknown
 from ddq.server.delivery.liveness import Liveness
 from ddq.store.schema.keys import shard_of
 from ddq.store.schema.options import pack_options
 from ddq.store.schema.types import Cursor, NackItem, ResultSettlement, Settlement, SnoozeItem
 from ddq.task import ResultStatus, TaskState
-from ddq.task_options import KEY, KEY_LIMIT
 from ddq.v1 import delay_queue_service_pb2 as pb
 from models.key_limits import is_waiting
 from models.operations import HELD, State

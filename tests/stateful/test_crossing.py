@@ -5,8 +5,8 @@ import inspect
 import sys
 from dataclasses import fields
 
+from ddq.base.task_options import OPTION_NAMES
 from ddq.task import OnConflict
-from ddq.task_options import OPTION_NAMES
 from models import operations as ops
 from models import queue
 from tests.profiles import LONG

@@ -5,6 +5,7 @@ import uuid
 
 import pytest
 
+from ddq.base.task_options import KEY, KEY_LIMIT
 from ddq.config import Settings
 from ddq.scheduler.gauges import ShardGauges
 from ddq.scheduler.shard import Shard
@@ -13,7 +14,6 @@ from ddq.store.hints import ReadyHint
 from ddq.store.schema.options import pack_options
 from ddq.store.schema.types import Settlement
 from ddq.task import FullKey, OnConflict, TaskState
-from ddq.task_options import KEY, KEY_LIMIT
 from ddq.telemetry.metrics import Metrics
 from tests.store.test_hints import published  # noqa: F401 - a fixture
 from tests.support.queue import Queue, call, errors, new_task

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from ddq.durations import moment_text
+from ddq.base.durations import moment_text
 from ddq.store.schema.types import CancelItem
 from ddq.task import TaskState
 from tests.support.fixtures import OpenStoreHere

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from ddq.entropy import SystemClock, SystemEntropy
+from ddq.base.entropy import SystemClock, SystemEntropy
 from ddq.errors import WriteOutcomeUnknown
 from ddq.store.barrier import DurabilityLevel
 from ddq.store.pipeline.runner import Call

@@ -1,6 +1,6 @@
 """The digest that a server computes for a task."""
 
-from ddq.entropy import SystemClock, SystemEntropy
+from ddq.base.entropy import SystemClock, SystemEntropy
 from ddq.server.services.decode import TaskReader
 from ddq.store.schema.records import DIGEST_BYTES
 from ddq.v1 import delay_queue_service_pb2 as pb

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+from ddq.base.task_options import EXPIRE_AFTER, KEY
 from ddq.errors import DdqError
 from ddq.store.operator_api import KeyProgress, Progress
 from ddq.store.pipeline.runner import Call
@@ -42,7 +43,6 @@ from ddq.task import (
     Topic,
     TopicSettings,
 )
-from ddq.task_options import EXPIRE_AFTER, KEY
 from tests.support.store import ControlledStore, ManualClock, StoreServer
 
 TIMEOUT_S = 60.0

@@ -16,8 +16,8 @@ from types import SimpleNamespace
 from typing import Any, TypeVar
 from unittest.mock import Mock
 
+from ddq.base.entropy import SystemClock, SystemEntropy
 from ddq.config import MS_PER_SECOND, Settings
-from ddq.entropy import SystemClock, SystemEntropy
 from ddq.errors import DdqError, StoreUnreachable, TopicNotFound, WriteOutcomeUnknown
 from ddq.server.delivery.notifier import ReadyNotifier
 from ddq.server.services.queue import QueueService

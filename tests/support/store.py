@@ -19,8 +19,8 @@ from typing import Any
 import pytest
 import redis
 
+from ddq.base.entropy import SystemClock
 from ddq.config import Settings
-from ddq.entropy import SystemClock
 from ddq.store.connection import Command, Connection, Reply
 from ddq.store.runtime.embedded import EmbeddedStore
 from ddq.store.runtime.open import Store, open_store

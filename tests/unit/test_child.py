@@ -11,7 +11,7 @@ import pytest
 
 from chaos.clusters.process.launch import process_state
 from chaos.eventually import eventually
-from ddq.child import launched
+from ddq.base.child import launched
 from ddq.processes.child_handle import Child
 from tests.support.pidfd import pidfd_open
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from ddq.base.config_loader import check_settings
 from ddq.config import DEFAULTS, LIMITS, ProcessSettings, Settings, retention_min_ms
-from ddq.config_loader import check_settings
 from ddq.task import RetryPolicy, TopicSettings
 
 

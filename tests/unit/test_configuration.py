@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from ddq.base.config_loader import check_settings, load, load_file, misspelled_variables
 from ddq.config import (
     DAY_MS,
     Configuration,
@@ -20,7 +21,6 @@ from ddq.config import (
     setting_specs,
     variable,
 )
-from ddq.config_loader import check_settings, load, load_file, misspelled_variables
 
 
 @pytest.fixture(autouse=True)

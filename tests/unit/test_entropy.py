@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ddq.entropy import SystemClock, SystemEntropy, uuid7
+from ddq.base.entropy import SystemClock, SystemEntropy, uuid7
 
 MOMENTS = st.integers(0, 2**48 - 1)
 
@@ -79,7 +79,7 @@ def test_threads_get_different_tokens() -> None:
 
 FORK = """
 import os
-from ddq.entropy import SystemEntropy
+from ddq.base.entropy import SystemEntropy
 
 entropy = SystemEntropy()
 entropy.token(1)  # so that there are bytes left, which the child inherits

@@ -4,10 +4,10 @@
 
 import pytest
 
+from ddq.base.visible import replace_hidden
 from ddq.cli.common.exits import one_line
 from ddq.cli.common.output import escaped
 from ddq.telemetry.logs import within_one_event
-from ddq.visible import replace_hidden
 
 WRITING = {
     "family": "👨\u200d👩\u200d👧",

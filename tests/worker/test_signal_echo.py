@@ -20,7 +20,7 @@ from ddq.worker.signals import also_on_signals
 )
 def test_only_a_prompt_copy_of_the_first_signal_is_ignored(monkeypatch, second, after_s, wanted):
     clock, calls = SimpleNamespace(monotonic=lambda: 0), []
-    monkeypatch.setattr("ddq.stop_signals.time", clock)
+    monkeypatch.setattr("ddq.base.stop_signals.time", clock)
     with also_on_signals(lambda: calls.append("stop"), lambda: calls.append("now")):
         signal.raise_signal(signal.SIGTERM)
         clock.monotonic = lambda: after_s
@@ -30,7 +30,7 @@ def test_only_a_prompt_copy_of_the_first_signal_is_ignored(monkeypatch, second, 
 
 @pytest.mark.parametrize("ignores_echo", [True, False])
 async def test_a_command_chooses_whether_an_echo_interrupts_it(monkeypatch, ignores_echo):
-    monkeypatch.setattr("ddq.stop_signals.time", SimpleNamespace(monotonic=lambda: 0))
+    monkeypatch.setattr("ddq.base.stop_signals.time", SimpleNamespace(monotonic=lambda: 0))
     stopped = asyncio.Event()
 
     async def is_graceful():

@@ -14,7 +14,7 @@ import sys
 import msgspec
 
 from chaos.application.driver.design import Design
-from ddq.child import launched, send_signal
+from ddq.base.child import launched, send_signal
 
 DESIGN_VARIABLE = "CHAOS_DESIGN"
 TASKS_PER_PROCESS = 12

@@ -11,7 +11,7 @@ from pathlib import Path
 from signal import Signals
 
 from chaos.clusters import ClusterError
-from ddq.child import launched, send_signal
+from ddq.base.child import launched, send_signal
 
 
 class Child:

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import typer
 
+from ddq.base.durations import parse_duration
 from ddq.config import UNLIMITED_ATTEMPTS
-from ddq.durations import parse_duration
 
 _END_OF_DAY = re.compile(
     r"(?P<day>\d{4}-\d{2}-\d{2})[T ]24:00(?::00(?:[.,]0+)?)?(?P<offset>Z|[+-]\d{2}(?::?\d{2})?)?"

@@ -14,9 +14,9 @@ from typing import Any, TypeVar
 import typer
 
 from ddq import errors
+from ddq.base.exit_codes import ExitCode
+from ddq.base.visible import replace_hidden
 from ddq.errors import DdqError
-from ddq.exit_codes import ExitCode
-from ddq.visible import replace_hidden
 
 R = TypeVar("R")
 

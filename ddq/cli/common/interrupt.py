@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 
 import typer
 
-from ddq.stop_signals import StopSignals
+from ddq.base.stop_signals import StopSignals
 
 _SIGNAL_STATUS = 128
 _BLOCKED_S = 0.5

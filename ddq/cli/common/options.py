@@ -8,9 +8,9 @@ from typing import Annotated, Any
 
 import typer
 
+from ddq.base.paths import expand_path
 from ddq.cli.common.durations import parse_attempts, parse_span, parse_time
 from ddq.config import TARGET
-from ddq.paths import expand_path
 
 _TARGET = re.compile(TARGET)
 

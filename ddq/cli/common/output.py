@@ -16,12 +16,12 @@ from typing import Any
 from rich.console import Console
 from rich.text import Text
 
+from ddq.base.durations import exact_span_text, span_text
+from ddq.base.visible import replace_hidden
 from ddq.cli.common.exits import one_line
 from ddq.client import Task
-from ddq.durations import exact_span_text, span_text
 from ddq.ops.diagnosis.summaries import summarize
 from ddq.ops.tables import GAP, table_lines
-from ddq.visible import replace_hidden
 
 CELL_MAX_CHARS = 60
 """The most that a cell of a table shows of an error or a payload."""

@@ -1,7 +1,7 @@
 """Options whose values may also come from the environment or the configuration file.
 
 Each option with an environment variable ``DDQ_…`` is a setting of ddq/config.py. Click parses the
-flags, and takes the file's values for its defaults; ddq/config_loader.py decides which source
+flags, and takes the file's values for its defaults; ddq/base/config_loader.py decides which source
 counts and checks what it gives.
 """
 
@@ -28,7 +28,7 @@ def _read_file(context: typer.Context, file: Path | None) -> Path | None:
     if file is None:
         return None
     # Late: a command without a file need not load pydantic.
-    from ddq.config_loader import load_file  # noqa: PLC0415
+    from ddq.base.config_loader import load_file  # noqa: PLC0415
 
     try:
         found = load_file(file)
@@ -111,7 +111,7 @@ def configured(command: Callable[..., None], *, flag: str = "--config") -> Calla
 
 
 def _load(context: typer.Context, file: Path | None, given: dict[str, Any]) -> Configuration:
-    from ddq.config_loader import load  # noqa: PLC0415 - see _read_file
+    from ddq.base.config_loader import load  # noqa: PLC0415 - see _read_file
 
     flags = {
         _setting(option.envvar): _plain(given[name])

@@ -13,7 +13,7 @@ import os
 import signal
 from collections.abc import Callable, Iterator
 
-from ddq.stop_signals import StopSignals
+from ddq.base.stop_signals import StopSignals
 
 log = logging.getLogger(__name__)
 

@@ -16,10 +16,10 @@ from typing import Annotated, Any, get_args, get_origin
 import typer
 from typer.models import ParameterInfo
 
+from ddq.base.durations import parse_ms
+from ddq.base.paths import data_folder, expand_path
+from ddq.base.sizes import parse_size
 from ddq.config import ENV_PREFIX, Kind, setting_specs
-from ddq.durations import parse_ms
-from ddq.paths import data_folder, expand_path
-from ddq.sizes import parse_size
 
 
 def with_spellings(parameter: inspect.Parameter) -> inspect.Parameter:

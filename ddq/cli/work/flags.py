@@ -13,6 +13,7 @@ from typing import Annotated
 
 import typer
 
+from ddq.base.sizes import parse_size
 from ddq.cli.common.access import with_access
 from ddq.cli.common.connect import connected
 from ddq.cli.common.exits import CommandError, UsageError, guarded
@@ -32,7 +33,6 @@ from ddq.cli.work.supervising import supervise
 from ddq.client import Access
 from ddq.config import DEFAULT_ADDRESS, StartupError, split_address
 from ddq.processes.work.child import Assignment, ParentLink
-from ddq.sizes import parse_size
 from ddq.telemetry.logs import add_fallback
 
 DEFAULT_GRACE = timedelta(seconds=30)

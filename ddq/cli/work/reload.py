@@ -10,10 +10,10 @@ from collections.abc import AsyncGenerator, Sequence
 from pathlib import Path
 from typing import Any
 
-from ddq.child import launched, send_signal
+from ddq.base.child import launched, send_signal
+from ddq.base.extras import install_command
 from ddq.cli.common.exits import UsageError, complain
 from ddq.cli.common.signals import stopping
-from ddq.extras import install_command
 
 _DDQ = [sys.executable, "-P", "-c", "import sys; from ddq.cli import main; sys.exit(main())"]
 

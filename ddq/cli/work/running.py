@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
+from ddq.base.exit_codes import ExitCode
 from ddq.cli.common.exits import complain
 from ddq.cli.common.output import emit
 from ddq.cli.common.signals import stopping
@@ -24,7 +25,6 @@ from ddq.cli.work.printing import (
     report_missing,
 )
 from ddq.client import Client
-from ddq.exit_codes import ExitCode
 from ddq.processes.work.child import ParentLink
 from ddq.worker import Job, Verdict, Worker
 from ddq.worker.signals import also_on_signals

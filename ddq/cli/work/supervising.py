@@ -10,10 +10,10 @@ import sys
 from collections.abc import Callable
 from dataclasses import replace
 
+from ddq.base.exit_codes import ExitCode
 from ddq.cli.common.exits import CommandError, complain
 from ddq.cli.common.signals import stopping
 from ddq.config import StartupError
-from ddq.exit_codes import ExitCode
 from ddq.processes import ChildFailedError, ChildKilledError, ProcessSupervisor, Supervised
 from ddq.processes.work.child import Assignment
 from ddq.processes.work.parent import WorkerPolicy

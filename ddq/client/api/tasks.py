@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from typing import Any, Unpack
 
 from ddq import tracing
+from ddq.base.task_options import TaskOptions, check_option_names
 from ddq.client.codec import tasks as convert
 from ddq.client.codec.arguments import by_task_id, listed
 from ddq.client.codec.leases import leases_of_reply
@@ -31,7 +32,6 @@ from ddq.client.types import (
 from ddq.config import LIMITS
 from ddq.errors import TaskNotFound, Unimplemented
 from ddq.task import OnConflict, TaskState
-from ddq.task_options import TaskOptions, check_option_names
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2
 

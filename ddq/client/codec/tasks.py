@@ -11,12 +11,12 @@ from typing import Any, Protocol, TypeVar
 from google.protobuf import duration_pb2, timestamp_pb2
 from google.protobuf.message import Message
 
+from ddq.base.task_options import OPTIONS, Kind, Option
 from ddq.client import types as values
 from ddq.client.codec.arguments import listed, wrong_type
 from ddq.config import LIMITS
 from ddq.errors import SAME_CONTENT, DdqError, FieldViolation, InvalidArgument, Unimplemented
 from ddq.task import Durability, ResultStatus, TaskState, drop_cause_of
-from ddq.task_options import OPTIONS, Kind, Option
 from ddq.v1 import delay_queue_service_pb2 as queue_pb
 from ddq.v1 import task_pb2
 

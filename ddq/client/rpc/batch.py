@@ -20,7 +20,8 @@ from typing import Any
 import grpc
 from google.protobuf.message import Message
 
-from ddq.batching import Batcher, BatchPolicy, Entry
+from ddq.base.batching import Batcher, BatchPolicy, Entry
+from ddq.base.task_options import OPTION_NAMES
 from ddq.client.rpc.methods import ENQUEUE, Rpc
 from ddq.client.rpc.status import (
     AttemptFailedError,
@@ -32,7 +33,6 @@ from ddq.client.rpc.status import (
 from ddq.client.types import ItemResult
 from ddq.config import LIMITS, MIB
 from ddq.errors import DdqError, InvalidArgument, OptionIgnored, Overloaded, RequestExpired
-from ddq.task_options import OPTION_NAMES
 from ddq.v1 import delay_queue_service_pb2 as pb
 
 BODY_MAX_BYTES = 1_000_000

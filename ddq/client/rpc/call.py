@@ -28,6 +28,8 @@ import grpc
 from google.protobuf.message import Message
 
 from ddq import tracing
+from ddq.base.entropy import Entropy, SystemEntropy, uuid7_of
+from ddq.base.spawning import start_soon
 from ddq.client.access import Access, Certificates
 from ddq.client.codec import tasks as convert
 from ddq.client.codec.arguments import seconds
@@ -40,9 +42,7 @@ from ddq.client.rpc.outcome import Backoff, Copies, Progress, Rank, raise_shared
 from ddq.client.rpc.status import AttemptFailedError, Failure, Route, replaced
 from ddq.client.types import ItemResult
 from ddq.config import LIMITS
-from ddq.entropy import Entropy, SystemEntropy, uuid7_of
 from ddq.errors import DdqError, PayloadTooLarge
-from ddq.spawning import start_soon
 from ddq.v1 import delay_queue_service_pb2 as pb
 
 DEFAULT_TIMEOUT_S = 15.0

@@ -15,12 +15,12 @@ import grpc.aio
 from google.protobuf.message import DecodeError
 from grpc_health.v1.health_pb2 import HealthCheckResponse
 
+from ddq.base.spawning import start_soon
 from ddq.client.proxy import proxy_of, targets_of
 from ddq.client.rpc.methods import CHECK_HEALTH
 from ddq.client.rpc.status import Failure
 from ddq.client.rpc.stream import Multiplexer, RetrieveStream, drop_frames
 from ddq.config import MIB
-from ddq.spawning import start_soon
 
 DRAIN_S = 90.0
 """Time for the calls on a replaced channel to finish: more than a long poll or a stream lasts."""

@@ -8,8 +8,8 @@ import time
 from datetime import timedelta
 from typing import Any, Protocol
 
+from ddq.base.durations import span_text
 from ddq.config import Settings
-from ddq.durations import span_text
 from ddq.errors import DdqError, InvalidArgument, RequestExpired
 
 log = logging.getLogger("ddq.client")

@@ -16,6 +16,7 @@ import grpc.aio
 from google.protobuf.message import DecodeError, Message
 from grpc import ChannelConnectivity as State
 
+from ddq.base.spawning import start_soon
 from ddq.client.access import Certificates, Metadata, TokenFile
 from ddq.client.fork_guard import claim_process, wrong_process
 from ddq.client.rpc.channel import Channel, Server, Servers
@@ -43,7 +44,6 @@ from ddq.errors import (
     Unauthenticated,
     WriteOutcomeUnknown,
 )
-from ddq.spawning import start_soon
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2
 

@@ -23,6 +23,7 @@ import grpc.aio
 from grpc.aio import EOF
 
 from ddq import tracing
+from ddq.base.spawning import start_soon
 from ddq.client.access import Metadata
 from ddq.client.rpc.batch import BODY_MAX_BYTES
 from ddq.client.rpc.methods import ENQUEUE, Rpc
@@ -37,7 +38,6 @@ from ddq.client.rpc.status import (
 )
 from ddq.config import MIB
 from ddq.errors import DdqError
-from ddq.spawning import start_soon
 from ddq.v1 import delay_queue_service_pb2 as pb
 
 BUSY_S = 0.1

@@ -13,13 +13,14 @@ from datetime import timedelta
 from types import TracebackType
 from typing import Any, Protocol, TypeVar
 
+from ddq.base.entropy import Entropy, SystemEntropy
+from ddq.base.spawning import start_soon
 from ddq.client.codec import tasks as convert
 from ddq.client.rpc.outcome import Backoff
 from ddq.client.rpc.status import is_route_lost
 from ddq.client.stream.subscription import END_S, StreamCall, Subscription
 from ddq.client.types import ItemResult, Lease, LeaseRef, Released
 from ddq.config import LIMITS, MIB
-from ddq.entropy import Entropy, SystemEntropy
 from ddq.errors import (
     DdqError,
     InvalidArgument,
@@ -28,7 +29,6 @@ from ddq.errors import (
     Unauthenticated,
     Unimplemented,
 )
-from ddq.spawning import start_soon
 from ddq.v1 import delay_queue_service_pb2 as pb
 
 log = logging.getLogger("ddq.client")

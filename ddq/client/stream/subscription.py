@@ -8,12 +8,12 @@ from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 from ddq import tracing
+from ddq.base.entropy import Entropy
+from ddq.base.spawning import start_soon
 from ddq.client.codec.leases import leases_of_reply
 from ddq.client.types import Lease
 from ddq.config import LIMITS
-from ddq.entropy import Entropy
 from ddq.errors import DdqError
-from ddq.spawning import start_soon
 from ddq.v1 import delay_queue_service_pb2 as pb
 
 log = logging.getLogger("ddq.client")

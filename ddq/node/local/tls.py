@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from ddq.base.text import read_pem
 from ddq.node.local.config import Directives
-from ddq.text import read_pem
 
 _CLIENT_AUTH = {"no": ssl.CERT_NONE, "optional": ssl.CERT_OPTIONAL}
 

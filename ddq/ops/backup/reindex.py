@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Mapping
 from typing import NamedTuple
 
+from ddq.base.task_options import KEY, KEY_LIMIT
 from ddq.ops.backup.commands import Send, checked
 from ddq.store.connection import Command, Reply
 from ddq.store.schema.keys import SUCCESSOR_PREFIX, ShardId
@@ -21,7 +22,6 @@ from ddq.store.schema.records import (
     state_and_times,
 )
 from ddq.task import TaskState
-from ddq.task_options import KEY, KEY_LIMIT
 
 HELD_INDEXES = {
     "tasks": "n:scheduled",

@@ -12,11 +12,11 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+from ddq.base.durations import exact_span_text, span_text
+from ddq.base.visible import replace_hidden
 from ddq.client.results import drop_text
-from ddq.durations import exact_span_text, span_text
 from ddq.ops.console.series import Sample, rates
 from ddq.ops.diagnosis.summaries import has_expired, latest_note
-from ddq.visible import replace_hidden
 
 PAYLOAD_SHOWN_MAX_BYTES = 8_192
 JSON_SHOWN_MAX_CHARS = 65_536

@@ -10,7 +10,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any
 
-from ddq.child import send_signal
+from ddq.base.child import send_signal
 
 STOP_TIMEOUT_S = 15.0
 

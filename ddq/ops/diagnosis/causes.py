@@ -12,10 +12,10 @@ import re
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from ddq.base.visible import replace_hidden
 from ddq.client import Task
 from ddq.ops.diagnosis.error_lines import SEPARATOR, headline
 from ddq.ops.diagnosis.summaries import TEXT_MAX_CHARS, summarize
-from ddq.visible import replace_hidden
 
 NONE = "(none)"
 """The function of a task that is not a call, and the error of a task that has none."""

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from ddq.base.visible import replace_hidden
 from ddq.client import FullKey, ShardStats, TopicStats
-from ddq.visible import replace_hidden
 
 TURNS_ADVICE = (
     "Each slot of a key gets one turn per pass through the ready tasks; if that is too slow, give "

@@ -10,8 +10,8 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
 
+from ddq.base.durations import span_text
 from ddq.client import ShardStats, StoreStatus, Topic, TopicStats, WorkerList
-from ddq.durations import span_text
 from ddq.errors import (
     MIGRATING,
     DdqError,

@@ -14,9 +14,9 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import accumulate, groupby, islice
 
+from ddq.base.durations import exact_span_text
 from ddq.client import Client, Task, TaskState
 from ddq.config import MIB
-from ddq.durations import exact_span_text
 from ddq.errors import DdqError
 from ddq.ops.diagnosis.error_lines import headline
 

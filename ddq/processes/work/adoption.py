@@ -14,9 +14,9 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
+from ddq.base.paths import expand_path
 from ddq.client import Access, AccessError, Client, LeaseRef
 from ddq.errors import DdqError, LeaseLost, NotFound
-from ddq.paths import expand_path
 from ddq.processes.child_handle import Child
 from ddq.worker.completer import STOP_TIMEOUT_S
 from ddq.worker.primitives import wait_for_any

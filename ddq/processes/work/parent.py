@@ -10,8 +10,8 @@ import time
 from dataclasses import asdict, replace
 from typing import Any
 
-from ddq.child import reap_orphans
-from ddq.exit_codes import ExitCode
+from ddq.base.child import reap_orphans
+from ddq.base.exit_codes import ExitCode
 from ddq.processes.child_handle import Child
 from ddq.processes.supervisor import Exit, Policy, describe_exit
 from ddq.processes.work.adoption import Adoption

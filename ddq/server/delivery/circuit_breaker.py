@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any
 
+from ddq.base.spawning import start_soon
 from ddq.errors import DdqError, Overloaded, StoreMalformed, StoreUnreachable, Unavailable
 from ddq.server.delivery.shard_query import SHARE_S, cancel_all
-from ddq.spawning import start_soon
 
 log = logging.getLogger(__name__)
 

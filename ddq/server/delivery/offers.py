@@ -12,10 +12,10 @@ from collections.abc import Callable, Sequence
 from contextvars import Context
 from dataclasses import dataclass
 
+from ddq.base.spawning import start_soon
 from ddq.config import MIB, MS_PER_SECOND
 from ddq.errors import DdqError, WriteOutcomeUnknown
 from ddq.server.throttled_log import ThrottledLog
-from ddq.spawning import start_soon
 from ddq.store.jobstore import JobStore
 from ddq.store.pipeline.runner import Call
 from ddq.store.schema.types import Leased, Offer

@@ -10,8 +10,9 @@ import dataclasses
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
+from ddq.base.entropy import Clock, Entropy, uuid7
+from ddq.base.task_options import EXPIRE_AFTER
 from ddq.config import DEFAULTS, LIMITS
-from ddq.entropy import Clock, Entropy, uuid7
 from ddq.errors import InvalidArgument
 from ddq.server import validation as check
 from ddq.server.validation import Problems
@@ -29,7 +30,6 @@ from ddq.store.schema.types import (
     SnoozeItem,
 )
 from ddq.task import NO_OVERRIDES, NewTask, OnConflict, RetryOverrides, Schedule, drop_cause_of
-from ddq.task_options import EXPIRE_AFTER
 from ddq.tracing import TRACE_HEADERS
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2

@@ -22,9 +22,10 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
 from google.protobuf.timestamp_pb2 import Timestamp
 
+from ddq.base.task_options import OPTIONS, Kind
 from ddq.config import LIMITS
 from ddq.errors import FieldViolation, InvalidArgument
-from ddq.serialized import serialized
+from ddq.server.serialized import serialized
 from ddq.server.status import OK, to_status
 from ddq.store.queries import Transition
 from ddq.store.runtime.status import StoreStatus
@@ -32,7 +33,6 @@ from ddq.store.scheduler_api import Survey
 from ddq.store.schema.options import unpack_options
 from ddq.store.schema.types import Changed, Cursor, Enqueued, Leased, Order, Removed
 from ddq.task import Outcome, Receipt, RetryPolicy, Task, TaskState, Topic, TopicSettings
-from ddq.task_options import OPTIONS, Kind
 from ddq.v1 import delay_queue_admin_service_pb2 as admin_pb2
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2, topic_pb2

@@ -11,7 +11,7 @@ from dataclasses import replace
 from operator import attrgetter
 from typing import Generic, Protocol, TypeVar
 
-from ddq.batching import Batcher, BatchPolicy, Entry
+from ddq.base.batching import Batcher, BatchPolicy, Entry
 from ddq.config import LIMITS
 from ddq.errors import DdqError, RequestExpired
 from ddq.store.pipeline.runner import Call

@@ -21,6 +21,7 @@ from google.protobuf.message import DecodeError
 from grpc.aio import EOF
 
 from ddq.access import AccessControl, Caller, Waiting, rule_of
+from ddq.base.spawning import start_soon
 from ddq.config import Settings
 from ddq.errors import DdqError, InvalidArgument, Overloaded
 from ddq.server.overload.admission import PUBLIC, Admission, Transfers, this_task
@@ -32,7 +33,6 @@ from ddq.server.transport.auth import MethodAccess
 from ddq.server.transport.handler import STREAM_CALLS, RpcHandler, RunningCalls
 from ddq.server.transport.map_limits import LARGE_BYTES, MapSizes
 from ddq.server.workers.tracker import current_peer
-from ddq.spawning import start_soon
 from ddq.telemetry.metrics import Metrics, null_metrics
 from ddq.v1 import delay_queue_service_pb2 as pb
 

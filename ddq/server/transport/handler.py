@@ -16,9 +16,9 @@ import grpc.aio
 from prometheus_client import Counter, Histogram
 
 from ddq import tracing
+from ddq.base.durations import exact_span_text, moment_text
+from ddq.base.entropy import Clock
 from ddq.config import MS_PER_SECOND, Settings
-from ddq.durations import exact_span_text, moment_text
-from ddq.entropy import Clock
 from ddq.errors import DdqError, InvalidArgument
 from ddq.server import validation as check
 from ddq.server.status import HandlerFailedError, abort

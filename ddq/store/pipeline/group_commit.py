@@ -25,6 +25,7 @@ from operator import length_hint
 
 import redis.exceptions
 
+from ddq.base.spawning import start_soon
 from ddq.errors import (
     DdqError,
     NotEnoughReplicas,
@@ -32,7 +33,6 @@ from ddq.errors import (
     StoreUnreachable,
     WriteOutcomeUnknown,
 )
-from ddq.spawning import start_soon
 from ddq.store.connection import Reply
 from ddq.store.pipeline.sending import (
     Args,

@@ -16,9 +16,9 @@ from functools import partial
 
 from redis.exceptions import ClusterDownError
 
+from ddq.base.spawning import start_soon
 from ddq.config import MS_PER_SECOND, Settings
 from ddq.errors import StoreUnreachable
-from ddq.spawning import start_soon
 from ddq.store.barrier import DataNodes, DurabilityLevel
 from ddq.store.connection import MeteredConnection
 from ddq.store.pipeline.every_node_sender import EveryNodeSender

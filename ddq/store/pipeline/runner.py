@@ -19,8 +19,8 @@ from operator import attrgetter
 from typing import Any, Concatenate, Protocol
 
 from ddq import tracing
+from ddq.base.entropy import Clock, Entropy
 from ddq.config import Settings
-from ddq.entropy import Clock, Entropy
 from ddq.errors import (
     DdqError,
     NotEnoughReplicas,

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from ddq.entropy import Clock, Entropy
+from ddq.base.entropy import Clock, Entropy
 from ddq.errors import (
     DdqError,
     NotEnoughReplicas,

@@ -24,7 +24,7 @@ import redis.exceptions
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 
-from ddq.child import launched, send_signal
+from ddq.base.child import launched, send_signal
 from ddq.store.runtime.append_only import AllZerosError, trim_transaction, trim_zeros
 from ddq.store.runtime.binary import StoreStartError, wheel_server
 from ddq.store.runtime.privacy import is_shared

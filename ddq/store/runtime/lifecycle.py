@@ -11,8 +11,8 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import replace
 
+from ddq.base.config_loader import check_settings
 from ddq.config import MS_PER_SECOND, Settings, StartupError
-from ddq.config_loader import check_settings
 from ddq.errors import DdqError, NotEnoughReplicas, StoreUnreachable, WriteOutcomeUnknown
 from ddq.store.barrier import DataNodes
 from ddq.store.pipeline.runner import Call

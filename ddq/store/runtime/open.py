@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from ddq.base.entropy import Clock, Entropy, SystemClock, SystemEntropy
 from ddq.config import Settings
-from ddq.entropy import Clock, Entropy, SystemClock, SystemEntropy
 from ddq.store.barrier import DataNodes, durability_level
 from ddq.store.hints import HintFeed
 from ddq.store.jobstore import JobStore

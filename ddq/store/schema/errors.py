@@ -6,7 +6,7 @@ import re
 
 import redis.exceptions
 
-from ddq.durations import moment_text
+from ddq.base.durations import moment_text
 from ddq.errors import (
     FUNCTION,
     OVERSIZED,

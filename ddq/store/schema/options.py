@@ -10,8 +10,8 @@ import functools
 import struct
 from collections.abc import Mapping
 
+from ddq.base.task_options import OPTIONS, Kind, Option
 from ddq.config import LIMITS
-from ddq.task_options import OPTIONS, Kind, Option
 
 Values = Mapping[Option, int | str]
 

@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextvars import Context
 from typing import Any, Generic, TypeVar
 
+from ddq.base.spawning import start_soon
 from ddq.errors import DdqError, StoreUnreachable
-from ddq.spawning import start_soon
 from ddq.store.topology.node import Node
 
 T = TypeVar("T")

@@ -22,10 +22,10 @@ from redis.backoff import NoBackoff
 from redis.credentials import CredentialProvider
 from redis.exceptions import AuthenticationError
 
-from ddq.paths import data_folder, expand_path
+from ddq.base.paths import data_folder, expand_path
+from ddq.base.text import SECRET_MAX_KIB, read_pem, read_text
 from ddq.store.topology.node import FORM, AddressMap, Node, parse_address_map, parse_node
 from ddq.store.topology.tls import AliasedSSLConnection, share_context
-from ddq.text import SECRET_MAX_KIB, read_pem, read_text
 
 FORMS = (
     "embedded:FOLDER, redis://HOST:PORT/DB, unix:///SOCKET, "

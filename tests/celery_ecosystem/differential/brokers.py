@@ -8,7 +8,7 @@ from pathlib import Path
 
 import redis
 
-from ddq.child import launched
+from ddq.base.child import launched
 from ddq.store.runtime.binary import find_server
 from tests.bench.processes import free_port
 from tests.celery_broker.site import until

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from ddq.child import launched
+from ddq.base.child import launched
 from tests.node.runbooks.site import HOSTS_VARIABLE
 
 HOSTS = " ".join(f"fd00:dd::a{n}" for n in range(8))

@@ -1,5 +1,5 @@
 -- Task options (a deadline, and a key that groups tasks) and the sorted sets that index them.
--- ddq/store/schema/options.py packs the options: for each a 1-byte tag from ddq/task_options.py, a 2-byte
+-- ddq/store/schema/options.py packs the options: for each a 1-byte tag from ddq/base/task_options.py, a 2-byte
 -- length and the value.
 
 local EXPIRE_AFTER, KEY, KEY_LIMIT = 1, 2, 3

@@ -24,6 +24,10 @@ from pydantic_settings import (
     SettingsConfigDict,
 )
 
+from ddq.base.durations import parse_ms
+from ddq.base.paths import data_folder, expand_path
+from ddq.base.sizes import SIZE_FORMS, parse_size
+from ddq.base.text import read_text
 from ddq.config import (
     ENV_PREFIX,
     LIMITS,
@@ -37,10 +41,6 @@ from ddq.config import (
     setting_specs,
     variable,
 )
-from ddq.durations import parse_ms
-from ddq.paths import data_folder, expand_path
-from ddq.sizes import SIZE_FORMS, parse_size
-from ddq.text import read_text
 
 _OTHER_VARIABLES = {"DDQ_CONFIG", "DDQ_TEST_ADDRESS", "DDQ_TOKEN"}
 """A file may hold a token only if it holds nothing else: token_file."""

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
-from ddq.spawning import start_soon
+from ddq.base.spawning import start_soon
 
 K = TypeVar("K", bound=Hashable)
 T = TypeVar("T")

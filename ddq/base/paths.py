@@ -11,7 +11,7 @@ import os
 import shlex
 from pathlib import Path
 
-log = logging.getLogger("ddq.paths")
+log = logging.getLogger("ddq.base.paths")
 
 _STORE_FILES = ("appendonlydir", "appendonly.aof", "dump.rdb", "node.conf")
 

@@ -1,0 +1,1 @@
+"""Small modules that the service, the libraries and the tools share."""
