@@ -15,11 +15,12 @@ suites_of() {
     case $1 in
         # The package
         ddq/store/* | ddq/node/* | ddq/scheduler/*) echo simulation storm root_tests ;;&
-        ddq/store/* | ddq/node/* | ddq/scheduler/* | ddq/server/* | ddq/cli/* | ddq/config*.py | \
+        ddq/store/* | ddq/node/* | ddq/scheduler/* | ddq/server/* | ddq/cli/* | ddq/config.py | ddq/base/config_loader.py | \
             ddq/client/* | ddq/worker/* | ddq/v1/* | proto/*)
             echo upgrade_tests ;;&
         ddq/store/* | ddq/node/* | ddq/scheduler/* | ddq/server/* | ddq/access/* | ddq/v1/* | proto/* | \
-            ddq/client/* | ddq/worker/* | ddq/cli/* | ddq/processes/* | ddq/telemetry/* | ddq/ops/diagnosis/*)
+            ddq/client/* | ddq/worker/* | ddq/cli/* | ddq/processes/* | ddq/telemetry/* | \
+            ddq/ops/backup/* | ddq/ops/checks/* | ddq/ops/diagnosis/* | ddq/ops/tables.py)
             echo "$long" end_to_end_tests ;;&
         ddq/server/* | ddq/access/* | ddq/v1/* | proto/*) echo "$conformance" ;;&
         ddq/client/* | ddq/worker/*) echo conformance_python ;;&
@@ -28,6 +29,7 @@ suites_of() {
         ddq/client/* | ddq/worker/* | ddq/cli/* | ddq/processes/*) echo django_tests ;;&
         ddq/app/* | ddq/worker/* | ddq/processes/*) echo root_tests ;;&
         ddq/ops/console/* | ddq/ops/demo/*) echo long_library end_to_end_tests ;;&
+        ddq/ops/backup/*) echo upgrade_tests ;;&
         ddq/celery/*) echo long_library celery_tests celery_apps_tests ;;&
         ddq/outbox/* | ddq/worker/integrations/lost_writes.py) echo install_tests ;;&
 
@@ -91,8 +93,8 @@ suites_of() {
             docs/* | CHANGELOG.md | CONTRIBUTING.md | DEVELOPMENT_LOG.md | README.md | LICENSE | tests/docs/*)
             echo none ;;&
     esac
-    # The modules at the top of the package, such as the settings and the errors, serve all its parts.
-    if [[ $1 =~ ^ddq/[^/]+\.pyi?$ ]]; then
+    # ddq/base and the modules at the top, such as the settings and the errors, serve all parts.
+    if [[ $1 =~ ^ddq/(base/)?[^/]+\.pyi?$ ]]; then
         echo "$long" end_to_end_tests django_tests conformance_python
     fi
 }

@@ -1,8 +1,8 @@
 """Every limit, default and setting of ddq, units last.
 
-The tables in docs/reference/ (limits and settings) are generated from here. This
-module describes the settings; ddq/base/config_loader.py reads them from flags, environment and file. It
-stays free of other packages, because the client library imports it.
+The tables of limits and settings in docs/reference/ are generated from here, and
+ddq/base/config_loader.py reads the settings from flags, the environment and a file. This module
+imports no other package, because the client library imports it.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ import os
 import shlex
 from pathlib import Path
 
-log = logging.getLogger("ddq.base.paths")
+log = logging.getLogger(__name__)
 
 _STORE_FILES = ("appendonlydir", "appendonly.aof", "dump.rdb", "node.conf")
 
