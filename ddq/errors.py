@@ -380,7 +380,11 @@ class Unimplemented(DdqError):
 
 
 class OutcomeUnknown(DdqError):
-    """The client has stopped retrying a write, which may or may not have taken effect."""
+    """The client has stopped retrying a write, which may or may not have taken effect.
+
+    Repeat an enqueue only with the same ``task_id`` and options, or the task may exist twice. The
+    Python client gives the task's ``topic`` and ``id`` in the metadata.
+    """
 
     reason = "OUTCOME_UNKNOWN"
 

@@ -160,6 +160,8 @@ class TaskFunction(Generic[P, R]):
             TaskIdConflict: the id belongs to a different call, to a cancelled or dead task, or to
                 the calling task, and ``on_conflict`` does not replace it.
             WrongFunction: the task to replace is one of the App's other functions.
+            OutcomeUnknown: the task may exist. Enqueue again only with the same ``task_id``, which
+                is the error's ``metadata["id"]``.
             DdqError: the enqueue failed; see ``Client.enqueue``.
         """
         request = self._enqueuer(args, kwargs)
@@ -420,6 +422,7 @@ class TaskFunction(Generic[P, R]):
             return functools.partial(self._replace, call, options)
         if call.equivalents:
             return functools.partial(self._enqueue_any_form, call, options)
+        # The usual case. Client.enqueue chooses an id, unless the options have one.
         return methodcaller("enqueue", self.topic, call.payload, **options)
 
     def _enqueue_options(self) -> dict[str, Any]:

@@ -274,7 +274,8 @@ class Enqueued:
 
     Attributes:
         created: False if a task with this id already existed and was kept, because it has the same
-            content or ``on_conflict`` was RETURN_EXISTING.
+            content or ``on_conflict`` was RETURN_EXISTING. It is also False if this call itself
+            created the task, but lost the reply and retried.
         state: the task's state. SUCCEEDED means that the task has already run. It is DEAD,
             CANCELLED or PURGED only with RETURN_EXISTING, or if the client had to retry and the
             task ended in between.

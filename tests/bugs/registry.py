@@ -177,7 +177,7 @@ CALL_BUGS = tuple(
     for name, promises, source, *edit in (
         (
             "an enqueue of a cancelled id succeeds", "G2", "a timer that is set again never fires",
-            "enqueue", "(t.state > SUCCEEDED or", "(t.state == DEAD or",
+            "enqueue", "return t.state > SUCCEEDED or", "return t.state == DEAD or",
         ),
         (
             "an enqueue of a marked id succeeds", "G2", "the task that it reports will not run",

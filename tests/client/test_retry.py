@@ -69,6 +69,15 @@ async def test_a_repeat_is_the_same_request(
     assert len(timing.sleeps_s) == 2
 
 
+async def test_an_unknown_enqueue_names_the_id_with_which_to_repeat_it(client, server):
+    server.script["Enqueue"] = [grpc.StatusCode.INTERNAL, refusal(errors.PermissionDenied), OK]
+    with pytest.raises(errors.OutcomeUnknown) as caught:
+        await client.enqueue("mail", b"x")
+    await client.enqueue(caught.value.metadata["topic"], b"x", task_id=caught.value.metadata["id"])
+    first, _, repeated = server.requests["Enqueue"]
+    assert (repeated.topic, repeated.task) == (first.topic, first.task)
+
+
 @pytest.mark.parametrize("name", MUTATIONS)
 async def test_after_an_unknown_attempt_an_error_says_nothing(
     name: str, client: Client, server: FakeServer

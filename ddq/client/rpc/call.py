@@ -7,7 +7,9 @@ effect and never will. For example, if an enqueue's reply is lost in a failover:
    WRITE_OUTCOME_UNKNOWN. If nothing arrives at all, Hedge sends a copy of the request.
 2. ``_retry`` backs off, and sends the task again. Its id was chosen before the first attempt.
 3. If the new master has the task, the store recognizes its id and content, and the caller gets
-   ``created=False``. If the failover has lost the task, the retry creates it.
+   ``created=False``. That holds also if the task has run or was cancelled meanwhile, because its
+   tombstone outlives the deadline. If the failover has lost the task, the retry creates it, and a
+   delay counts from then.
 4. If no attempt is confirmed by the deadline, the caller gets OutcomeUnknown (outcome.py). Each
    request carries that deadline as ``not_after``, and the store rejects an attempt that is later.
 """

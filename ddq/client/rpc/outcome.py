@@ -69,6 +69,7 @@ class History:
             self.record(replace(other, shared_not_after_ms=failure.shared_not_after_ms))
         if not failure.definite:
             self._unknown = True
+            # This time matters only for a rejection that the store records; see methods.py.
             # An attempt with a response is tied to the topic's uid, so it cannot act on a recreated
             # topic. An attempt without a response can, and no recorded rejection stops it.
             is_tied = isinstance(failure.error, WriteOutcomeUnknown)
@@ -135,7 +136,10 @@ class Progress:
                 self._finish(at, outcome)
 
     def record(self, positions: set[int], elapsed_s: float) -> None:
-        """Record the failures of these items, and finish those that cannot be retried."""
+        """Record the failures of these items, and finish those that cannot be retried.
+
+        One failure becomes a success: an enqueue's conflict with its own unconfirmed attempt.
+        """
         for at in sorted(positions):
             failure = self.pending[at]
             error = self._histories[at].record(failure, elapsed_s)
@@ -152,6 +156,9 @@ class Progress:
 
     def _finish(self, at: int, outcome: object) -> None:
         del self.pending[at]
+        if isinstance(outcome, OutcomeUnknown) and not isinstance(item := self._items[at], str):
+            # The caller may not know a generated id, and needs it to repeat the call safely.
+            outcome.metadata.update(topic=item.topic, id=item.id)
         self.outcomes[at] = outcome
         if self._on_outcome is not None:
             self._on_outcome(at, outcome)

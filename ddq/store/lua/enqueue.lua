@@ -21,8 +21,8 @@
 -- returns: {status, state, revision, incarnation, due_ms} per task; if there are fewer results than tasks, send
 -- returns:   the rest again
 -- returns:   CREATED      the task was created; with the state LEASED, it is the successor of the leased task
--- returns:   EXISTS       the id is in use by a task with the same content, or the mode is 'existing'; with a
--- returns:                mode that replaces, only if the task is a series that goes on
+-- returns:   EXISTS       the id is in use by a task with the same content, even one that has succeeded, or the mode
+-- returns:                is 'existing'; with a mode that replaces, only if the task is a series that goes on
 -- returns:   CONFLICT     the id is in use by a task with different content
 -- returns:   STOPPED      the id is in use by a task with the same content that is dead, cancelled, purged or marked
 -- returns:   STOPPED_OTHER  the same, with different content
@@ -48,6 +48,11 @@ end
 
 local function describe(status, t)
   return status, t.state, t.revision, t.incarnation, t.due_ms
+end
+
+-- Returns whether a task is dead, cancelled or purged, or marked to be cancelled when its attempt ends.
+local function is_stopped(t)
+  return t.state > SUCCEEDED or t.request_id == MARK and t.state <= LEASED
 end
 
 -- Returns the status that explains why the existing task may not be replaced, or nil if it may.
@@ -99,12 +104,12 @@ end
 
 local results = each_item(ARGS + 3, 5, function(id, at)
   local terms, content = ARGV[at + 3], ARGV[at + 4]
-  local head, mode, expected, limit_ms, old_digest = ARGV[ARGS + 2], 'fail', nil, nil, ''
+  local head, mode, expected, limit_ms, tail = ARGV[ARGS + 2], 'fail', nil, nil, ''
   local extra
   if terms ~= '' then
     head = terms:sub(1, #head)
     local options, mode_at = unpack_bytes('>I2c0', terms, #head + 1)
-    mode, expected, limit_ms, old_digest = terms:match('^([%l_]+) (%d*) (%d+) ?(.*)$', mode_at)
+    mode, expected, limit_ms, tail = terms:match('^([%l_]+) (%d*) (%d+) ?(.*)$', mode_at)
     if options ~= '' then
       if control.has_key_limits == 0 and option(options, KEY_LIMIT) then
         if control.shards > 1 then return 'SHARDED', 0, 0, 0, 0 end
@@ -116,7 +121,7 @@ local results = each_item(ARGS + 3, 5, function(id, at)
   local replacing = mode ~= 'fail' and mode ~= 'existing'
   local t, done = load(id), nil
   if replacing then done = recall_numbers('replace', request_id, id, 3) end
-  local functions = replacing and old_digest
+  local functions = replacing and tail
   if functions and functions ~= '' and done == nil then
     local said = recall_refusal('replace', request_id, id)
     if said ~= nil then return said or 'MALFORMED', 0, 0, 0, 0 end
@@ -134,9 +139,10 @@ local results = each_item(ARGS + 3, 5, function(id, at)
   elseif done == false or t == false then
     return 'MALFORMED', 0, 0, 0, 0
   elseif t and not replacing then
+    -- The retry of a plain enqueue ends here.
     local digest = task_digest(t)
-    local same = ARGV[at + 2] == digest or old_digest ~= '' and old_digest == digest
-    if mode == 'fail' and (t.state > SUCCEEDED or t.request_id == MARK and t.state <= LEASED) then
+    local same = ARGV[at + 2] == digest or tail ~= '' and tail == digest
+    if mode == 'fail' and is_stopped(t) then
       return describe(same and 'STOPPED' or 'STOPPED_OTHER', t)
     end
     return describe((same or mode == 'existing') and 'EXISTS' or 'CONFLICT', t)

@@ -291,19 +291,19 @@ class GroupCommit:
                 request.fail(WriteOutcomeUnknown("the connection closed before the store answered"))
             raise
         self._is_open = True
-        unknown = self._deliver(batch, sent, sources)
-        if unknown:
+        uncached = self._deliver(batch, sent, sources)
+        if uncached:
             # The store's script cache is empty after a restart or failover. Resend with the source.
-            await self._send(unknown, sources=Sources(sources + 1))
+            await self._send(uncached, sources=Sources(sources + 1))
 
     def _deliver(
         self, batch: Sequence[PendingRequest], sent: Sent, sources: Sources
     ) -> list[PendingRequest]:
         """Complete, fail or hold each request. Return the requests that failed with NOSCRIPT."""
-        unknown = []
+        uncached = []
         for request, reply in zip(batch, sent.replies, strict=True):
             if isinstance(reply, redis.exceptions.NoScriptError) and sources is not Sources.ALL:
-                unknown.append(request)
+                uncached.append(request)
             elif isinstance(reply, redis.exceptions.RedisError):
                 self._refuse(request, reply)
             else:
@@ -320,7 +320,7 @@ class GroupCommit:
                     self._on_held(asyncio.get_running_loop().time() - request.held_from_s)
                 request.answer(Committed(reply, sent.replicas_acked))
             self._unconfirmed.clear()
-        return unknown
+        return uncached
 
     def _fail_unconfirmed(self, reason: str) -> None:
         """Fail the held replies. Their scripts ran, but the next master may lack the writes."""
