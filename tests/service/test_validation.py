@@ -234,11 +234,11 @@ def test_of_too_many_headers_none_is_looked_at() -> None:
 
 @pytest.mark.parametrize("character", ["\x00", "\x1f", "\x7f", "\x80", "\x9f"])
 def test_an_id_has_no_control_characters(character: str) -> None:
-    assert problems_of(lambda problems: check.name(problems, f"a{character}b")) == {
+    assert problems_of(lambda problems: check.name(problems, f"a{character}b", "id")) == {
         "id": "has control characters; leave them out"
     }
 
 
 @pytest.mark.parametrize("character", [" ", "~", "\xa0", "é", "鳥"])
 def test_an_id_may_have_any_other_character(character: str) -> None:
-    assert problems_of(lambda problems: check.name(problems, f"a{character}b")) == {}
+    assert problems_of(lambda problems: check.name(problems, f"a{character}b", "id")) == {}

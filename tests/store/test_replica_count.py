@@ -90,7 +90,7 @@ def sender(master, rule, mode, *, fsync=False):
 
 
 async def write(made):
-    return await made.send([SimpleNamespace(script=WRITE, keys=["key"], args=[])])
+    return await made.send([SimpleNamespace(script=WRITE, keys=["key"], head=tuple, args=[])])
 
 
 @pytest.mark.parametrize("has_role", [True, False])
