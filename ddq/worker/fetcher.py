@@ -267,6 +267,7 @@ class Fetcher:
                 self._active_s = self._loop.time()
             free = self._options.concurrency - self.executor.held_count
             stream.add_credit(tasks, prefetch=stream.credit + tasks > free)
+            self._prefetch.asked()
 
     @property
     def _is_blocked(self) -> bool:

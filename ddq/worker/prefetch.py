@@ -67,6 +67,11 @@ class Prefetch:
         """Whether acks may wait. Like prefetch, that uses up max_leased, and a crash an attempt."""
         return self._sizing is not None and not (self._limited or self._sizing.is_cautious)
 
+    def asked(self) -> None:
+        """Note that the worker has given credit."""
+        if self._sizing is not None:
+            self._sizing.asked()
+
     def delivered(self, executions: Sequence[Execution]) -> None:
         """Learn from the tasks of one script run."""
         if self._options.prefetch == 0:

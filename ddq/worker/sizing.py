@@ -1,4 +1,4 @@
-"""Computes the default prefetch: the tasks that the slots will start in the next 20 ms."""
+"""Computes the default prefetch: the tasks that the slots will start in 20 ms and a round trip."""
 
 from __future__ import annotations
 
@@ -12,6 +12,9 @@ from ddq.worker.primitives import Timer
 HORIZON_S = 0.02
 """A worker holds the tasks for this much work. A handler that takes longer is slow, and a task that
 was due for longer before its lease shows a backlog."""
+ROUND_TRIP_MAX_S = 0.04
+"""Credit that is in flight supplies no slot, so the prefetch also covers a round trip of up to
+this length. Otherwise a slow disk under the store leaves the slots idle, and the pace falls."""
 PACE_MEMORY_S = 0.1
 """The time constant of the moving average of the pace."""
 BACKLOG_S = 0.05
@@ -40,7 +43,8 @@ class Sizing:
         self._on_change = on_change
         self._loop = asyncio.get_running_loop()
         self._timer = Timer(self._check_backlog)
-        self._per_s = 0.0
+        self._per_s = self._round_trip_s = 0.0
+        self._asked_s: float | None = None
         self._measured_s = self._backlog_s = self._cautious_until_s = -math.inf
         self.is_on = False
 
@@ -48,16 +52,26 @@ class Sizing:
     def size(self) -> int:
         """The number of tasks to hold beyond the slots, if ``is_on``."""
         now_s = self._loop.time()
-        return int(self._pace(now_s) * HORIZON_S) if now_s < self._backlog_s + BACKLOG_S else 0
+        if now_s >= self._backlog_s + BACKLOG_S:
+            return 0
+        return int(self._pace(now_s) * (HORIZON_S + self._round_trip_s))
 
     @property
     def is_cautious(self) -> bool:
         """Whether a recent task forbids prefetch."""
         return self._loop.time() < self._cautious_until_s
 
+    def asked(self) -> None:
+        """Note that the worker has given credit. Without a backlog, a reply waits for a task."""
+        if self.is_on and self._asked_s is None:
+            self._asked_s = self._loop.time()
+
     def delivered(self, executions: Sequence[Execution]) -> None:
         """Look for a backlog, and for tasks that must not wait, in the tasks of one script run."""
         now_s, last = self._loop.time(), executions[-1].job.lease
+        if self._asked_s is not None:
+            taken_s, self._asked_s = min(now_s - self._asked_s, ROUND_TRIP_MAX_S), None
+            self._round_trip_s = (self._round_trip_s + taken_s) / 2
         if _any_at_risk(executions):
             self._cautious_until_s, self.is_on = now_s + CAUTION_S, False
         if now_s < self._cautious_until_s:
@@ -84,7 +98,7 @@ class Sizing:
         if self._loop.time() < self._backlog_s + CREDIT_S:
             self._timer.fire_by(self._backlog_s + CREDIT_S)
         else:
-            self.is_on = False
+            self.is_on, self._asked_s = False, None
             self._on_change()
 
 

@@ -84,7 +84,7 @@ class Worker:
         concurrency: the maximum number of handlers that run at once.
         prefetch: the number of tasks to lease beyond the free slots, which speeds up short
             handlers. While they wait, a cancel is too late and a crash uses their attempts. None
-            holds the tasks that the slots will start within about 20 ms, each for at most 0.1 s.
+            holds the tasks that the slots start in 20 ms and a round trip, each for up to 0.1 s.
             That is none without a backlog, for handlers slower than 20 ms, if a topic has a rate or
             concurrency limit, and for 10 s after a task that was on its last attempt or had its
             deadline within a minute after its lease. With a number, tasks wait for up to 5 s or a

@@ -5,7 +5,7 @@ import math
 import pytest
 
 from ddq.client import TopicSettings
-from tests.worker import invariants
+from tests.worker import invariants, network
 from tests.worker.machine import finish
 from tests.worker.world import World
 
@@ -43,12 +43,21 @@ def released(world):
     return [each for each in invariants.deliveries(world) if each.given_up_s < math.inf]
 
 
-def test_a_backlog_of_short_tasks_is_prefetched_for_20_ms(world):
+def test_a_backlog_of_short_tasks_is_prefetched_for_20_ms_and_a_round_trip(world):
     backlog(world, 1_000)
     start(world)
     world.clock.run(2)
-    assert SLOTS + 30 <= most_held(world) <= SLOTS + 42
+    assert SLOTS + 30 <= most_held(world) <= SLOTS + 42 + 2 * network.LATENCY_S * SLOTS / SHORT_S
     assert len(invariants.starts(world)) == len(invariants.deliveries(world)) == 1_000
+
+
+def test_a_round_trip_of_over_20_ms_does_not_starve_the_slots(world, monkeypatch):
+    monkeypatch.setattr(network, "LATENCY_S", 0.012)
+    backlog(world, 1_000)
+    start(world)
+    world.clock.run(2.5)
+    assert len(invariants.starts(world)) == 1_000
+    assert not released(world)
 
 
 @pytest.mark.parametrize(

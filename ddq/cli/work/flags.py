@@ -97,7 +97,7 @@ def work(
             min=0,
             help="Lease this many tasks beyond the free slots, which speeds up short tasks. While "
             "they wait, a cancel is too late and a crash uses an attempt, but never the last. By "
-            "default, as many as will start within about 20 ms under a backlog.",
+            "default, as many as will start in 20 ms and a round trip, under a backlog.",
             rich_help_panel="Tuning",
         ),
     ] = None,
