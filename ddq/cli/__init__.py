@@ -8,8 +8,8 @@ import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from ddq.base.first_process import exit_on_sigterm
 from ddq.cli.command_line import CommandLine, is_ddq_program
-from ddq.cli.first_process import exit_on_sigterm
 
 # Before the slow imports, and only for the command: an application's signals are its own.
 if is_ddq_program():

@@ -28,7 +28,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from ddq.cli.first_process import exit_on_sigterm
+from ddq.base.first_process import exit_on_sigterm
 
 if __name__ == "__main__":
     # As the ddq command does, before the slow imports.
