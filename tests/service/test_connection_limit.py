@@ -107,7 +107,7 @@ async def test_both_sides_name_the_limit_and_their_advice_helps(
         await clients[3].connect()
     first_s = (await counted(server, 3))[FULL]
     await metrics_when(server, lambda metrics: metrics[FULL] > first_s)
-    (line,) = (each for each in caplog.records if each.name == "ddq.server.connections")
+    (line,) = (each for each in caplog.records if each.name == "ddq.server.overload.connections")
     assert line.levelno == logging.WARNING
     assert "limit of 3 connections" in line.getMessage()
     assert SETTING in line.getMessage()

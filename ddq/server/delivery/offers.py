@@ -20,7 +20,7 @@ from ddq.store.jobstore import JobStore
 from ddq.store.pipeline.runner import Call
 from ddq.store.schema.types import Leased, Offer
 
-log = logging.getLogger("ddq.server.offers")
+log = logging.getLogger(__name__)
 throttled = ThrottledLog(log)
 
 LAPSE_MARGIN_S = 0.5

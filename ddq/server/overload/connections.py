@@ -17,7 +17,7 @@ from ddq.config import Settings
 from ddq.server.throttled_log import ThrottledLog
 from ddq.telemetry.metrics import Metrics, null_metrics
 
-log = logging.getLogger("ddq.server.connections")
+log = logging.getLogger(__name__)
 
 SAMPLE_S = 0.2
 """The shortest pause between two counts."""

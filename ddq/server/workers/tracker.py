@@ -22,7 +22,7 @@ from ddq.store.sightings import GONE_AFTER_S, Sighting, Sightings, latest
 from ddq.store.worker_directory import WRITE_COMMANDS_COUNT, WorkerDirectory
 from ddq.task import Outcome
 
-log = logging.getLogger("ddq.server.workers")
+log = logging.getLogger(__name__)
 
 WORKERS_MAX_COUNT = 1_000
 """A process tracks this many workers that report, and as many connections that do not."""

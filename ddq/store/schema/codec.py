@@ -42,7 +42,7 @@ from ddq.task import (
     Topic,
 )
 
-log = logging.getLogger("ddq.store.jobstore")
+log = logging.getLogger(__name__)
 
 Args = list[str | bytes | int]
 
