@@ -44,6 +44,7 @@ class Search(Enum):
     """How a mutation is looked for: its level of docs/VERIFICATION.md, in words."""
 
     STEPS = "2"
+    BATCHES = "2 with mixed batches"
     SHARDS = "2 with several shards"
     KEY_LIMITS = "2 with key limits"
     RESULTS = "2 with results"
@@ -269,7 +270,7 @@ def _leaking(name: str, breaks: frozenset[str], script: str, condition: str) -> 
     sticky = "local was\nlocal function sticky(is) was = was or is return was end\n"
     edits = ((script, start, start + sticky), (script, condition, f"sticky({condition})"))
     source = "a variable that is declared outside the loop over a batch"
-    return Bug(name, breaks, source, edits, searches=(Search.STEPS,))
+    return Bug(name, breaks, source, edits, searches=(Search.BATCHES,))
 
 
 # Patches of functions ----------------------------------------------------------------------

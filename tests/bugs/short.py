@@ -29,7 +29,7 @@ def main() -> None:
     number = parser.parse_args().seed
     logging.disable(logging.CRITICAL)
     console = Console()
-    bugs = [bug for bug in BUGS if bug.edits and Search.STEPS in bug.searches]
+    bugs = [bug for bug in BUGS if bug.edits and {Search.STEPS, Search.BATCHES} & {*bug.searches}]
     with started_store() as socket:
         started_s = time.process_time()
         search(socket, number=number)
