@@ -30,6 +30,7 @@ class SystemOptions:
         store_check: whether the store is set up so that ``ddq store check`` must pass.
         credentials: the folder for a certificate and a token that APIs require; None: neither.
         processes: ``--processes`` of the first API and the first scheduler.
+        env: variables of every process, and of the application's drivers.
     """
 
     durability: Mode = Mode.QUORUM
@@ -49,6 +50,7 @@ class SystemOptions:
     store_check: bool = True
     credentials: Path | None = None
     processes: int = 1
+    env: Mapping[str, str] = field(default_factory=dict)
 
     def python(self, name: str, failpoint: Path | None) -> Sequence[str]:
         """Arguments of Python that start the process of this name; empty: it is ddq as it is."""

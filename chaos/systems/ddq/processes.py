@@ -100,6 +100,7 @@ class ProcessSystem:
             self._launcher(name, ip),
             clock=self._cluster.clock(self.folder / f"{name}.clock"),
             failpoint=failpoint,
+            env=self._options.env,
         )
 
     def _command(self, name: str, ip: str, failpoint: Path | None) -> list[str]:
@@ -168,7 +169,7 @@ class ProcessSystem:
     def client_env(self) -> Mapping[str, str]:
         """Return the variables of a client's process."""
         folder = self._options.credentials
-        return client_env(folder) if folder else {}
+        return {**self._options.env, **(client_env(folder) if folder else {})}
 
     @property
     def access(self) -> Access:
