@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import enum
-import functools
 import importlib
 import inspect
 import re
@@ -74,7 +73,7 @@ def members_of(kind: type) -> dict[str, Any]:
 
 def _members(name: str, kind: type) -> Iterator[str]:
     for key, member in members_of(kind).items():
-        if isinstance(member, property | functools.cached_property):
+        if isinstance(member, property):
             yield f"`{name}.{key}`: {_docstring(member)}"
         elif inspect.isfunction(function := getattr(member, "__func__", member)):
             yield f"#### {name}.{key}"

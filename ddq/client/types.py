@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from functools import cached_property
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
 from ddq.errors import DdqError
@@ -210,8 +209,12 @@ class Lease(LeaseRef):
     has_topic_attempts: bool = False
 
     # A whole task is slow to decode, and few handlers need it. So leases_of_reply leaves ``task``
-    # unset. It sets ``_message`` and ``_decode`` instead, and fills in the cached properties.
+    # unset. It sets ``_message`` and ``_decode`` instead, and the values that a worker reads.
     _message: ClassVar[Any] = None
+    _headers: ClassVar[Mapping[str, str]]
+    _due_time: ClassVar[datetime | None]
+    _deadline: ClassVar[datetime | None]
+    _has_delivery_limits: ClassVar[bool | None] = None
 
     if not TYPE_CHECKING:
 
@@ -223,43 +226,43 @@ class Lease(LeaseRef):
     @property
     def payload(self) -> bytes:
         """The task's payload."""
-        # Not cached: the message holds a copy already.
         return (self._message or self.task).payload or b""
 
-    @cached_property
+    @property
     def headers(self) -> Mapping[str, str]:
         """The task's headers."""
-        return self.task.headers
+        return self._headers if self._message else self.task.headers
 
-    @cached_property
+    @property
     def due_time(self) -> datetime | None:
         """When the task became due."""
-        return self.task.due_time
+        return self._due_time if self._message else self.task.due_time
 
-    @cached_property
+    @property
     def deadline(self) -> datetime | None:
         """The latest time at which the task may start, if it was enqueued with ``expire_after``."""
-        return self.task.deadline
+        return self._deadline if self._message else self.task.deadline
 
-    @cached_property
+    @property
     def attempt(self) -> int:
         """The number of this attempt. It starts at 1, and at 1 again after a redrive."""
-        return self.task.attempt
+        return (self._message or self.task).attempt
 
-    @cached_property
+    @property
     def max_attempts(self) -> int | None:
         """The ``max_attempts`` of the task's retry policy; None if the server did not say."""
-        return self.task.retry_policy.max_attempts if self.task.retry_policy else None
+        policy = (self._message or self.task).retry_policy
+        return policy.max_attempts or None if policy else None
 
-    @cached_property
+    @property
     def key_limit(self) -> int | None:
         """How many tasks with this task's key may be leased at once; None without a limit."""
-        return self.task.key_limit
+        return (self._message or self.task).key_limit or None
 
-    @cached_property
+    @property
     def has_delivery_limits(self) -> bool | None:
         """Whether the topic has a rate or concurrency limit; None if the server did not say."""
-        return None
+        return self._has_delivery_limits
 
     @property
     def early(self) -> bool:

@@ -23,7 +23,7 @@ CONCURRENCY = 100
 
 REQUESTS_PER_TASK = 0.1
 """A retrieve and an ack for each hundred, and as many again for those that were not full."""
-CALLS_PER_TASK = 22
+CALLS_PER_TASK = 25
 """Of functions of ddq.worker and ddq.client."""
 
 _FOLDERS = tuple(f"{Path(ddq.__file__).parent / name}/" for name in ("worker", "client"))

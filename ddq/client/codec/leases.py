@@ -35,12 +35,9 @@ def leases_of_reply(
         own = {
             "has_topic_attempts": message.has_topic_attempts,
             "_message": task,
-            "headers": headers,
-            "due_time": convert.time(task, "due_time"),
-            "deadline": convert.time(task, "deadline"),
-            "attempt": task.attempt,
-            "max_attempts": task.retry_policy.max_attempts or None,
-            "key_limit": task.key_limit or None,
+            "_headers": headers,
+            "_due_time": convert.time(task, "due_time"),
+            "_deadline": convert.time(task, "deadline"),
         }
         lease = object.__new__(Lease)
         put(lease, "topic", origin[0])
@@ -59,7 +56,7 @@ def _shared_fields(message: pb.LeasedTask) -> dict[str, object]:
         "receipt": convert.receipt(message.receipt),
         "max_run": convert.span(message, "max_run"),
         "_decode": convert.task,
-        "has_delivery_limits": (
+        "_has_delivery_limits": (
             message.has_delivery_limits if message.HasField("has_delivery_limits") else None
         ),
         "topic_max_attempts": (
