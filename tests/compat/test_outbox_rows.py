@@ -8,5 +8,8 @@ def test_rows_are_listed_relayed_and_retried(recording, tmp_path):
     report = report_of(recording)
     steps = TODAY.at(OPENED).call("sample_app:relay_outbox", tmp_path / "db", report["sql"])
     for found, reported in zip(steps, report["steps"], strict=True):
+        # A revision is the shard's sequence number, and the relay sends its batches concurrently.
+        for name in (name for name in reported if name.startswith("task ")):
+            del reported[name]["revision"]
         assert_same(found, reported)
     assert [each["state"] for name, each in steps[-1].items() if "row" in name] == ["SUPERSEDED"]
